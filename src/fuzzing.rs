@@ -1,7 +1,6 @@
 //! The fuzz targets of this package; [`lograft_fuzzing`] defines what a target is.
 
 pub use crate::cli::fuzzing::arguments;
-pub use crate::config::fuzzing::config;
 pub use crate::http::fuzzing::http;
 pub use crate::peer::fuzzing::wire;
 
@@ -42,10 +41,5 @@ mod corpora {
     #[test]
     fn of_arguments() {
         play("arguments", super::arguments, &["serve", "cluster", "client", "log", "help", "refused"]);
-    }
-
-    #[test]
-    fn of_config() {
-        play("config", super::config, &["configured", "refused", "no layers"]);
     }
 }

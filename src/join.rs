@@ -19,13 +19,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 pub(crate) use lograft_node::Verdict;
 use lograft_types::{
     ClusterId, ConfiguredMember, Founder, Identity, LogIndex, Member, Membership, NodeId, level,
 };
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
@@ -253,14 +253,8 @@ impl Newcomer {
 
     /// Asks everybody at the same time, in the order of the names.
     async fn ask_all(&self) -> Vec<(String, Said)> {
-        let mut asked = JoinSet::new();
-        for place in 0..self.others.len() {
-            let newcomer = self.clone();
-            asked.spawn(async move { (place, newcomer.ask_one(place).await) });
-        }
-        let mut said = asked.join_all().await;
-        said.sort_by_key(|(place, _)| *place);
-        said.into_iter().map(|(place, said)| (self.others[place].0.clone(), said)).collect()
+        let ask = async |place: usize| (self.others[place].0.clone(), self.ask_one(place).await);
+        join_all((0..self.others.len()).map(ask)).await
     }
 
     async fn ask_one(&self, place: usize) -> Said {

@@ -7,17 +7,16 @@
 
 #![forbid(unsafe_code)]
 
+pub use lograft_bench as bench;
 pub use lograft_client as client;
+pub use lograft_config as config;
 
 pub mod actor;
 pub mod api;
 mod audit;
 pub mod backup;
-pub mod bench;
-mod blocking;
 mod change_feed;
 pub mod cli;
-pub mod config;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -38,6 +37,7 @@ mod shared_answer;
 pub mod snapshot_files;
 mod source;
 mod systemd;
+mod tasks;
 mod tenants;
 mod tls;
 mod traces;

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, oneshot};
 use tokio::time::Instant;
 
-use crate::blocking::done;
+use crate::tasks::{done, spawn};
 
 /// The last answer, and when it was asked for.
 #[derive(Debug)]
@@ -31,19 +31,18 @@ impl<T: Clone + Send + 'static> SharedAnswer<T> {
     /// and others must not wait for that.
     pub(crate) async fn since(&self, since: Instant, ask: impl Future<Output = T> + Send + 'static) -> T {
         let last = Arc::clone(&self.0);
-        done(tokio::spawn(async move {
+        let (tell, answer) = oneshot::channel();
+        done(spawn(async move {
             let mut last = last.lock().await;
-            if let Some((asked_at, answer)) = &*last
-                && *asked_at >= since
-            {
-                return answer.clone();
-            }
-            let asked_at = Instant::now();
-            let answer = ask.await;
-            *last = Some((asked_at, answer.clone()));
-            answer
+            let (_, answer) = match last.take().filter(|(asked_at, _)| *asked_at >= since) {
+                Some(known) => last.insert(known),
+                None => last.insert((Instant::now(), ask.await)),
+            };
+            // Whoever asked may have given up.
+            drop(tell.send(answer.clone()));
         }))
-        .await
+        .await;
+        answer.await.expect("a panic there has ended the caller")
     }
 }
 
@@ -52,7 +51,6 @@ mod tests {
     use std::future::{pending, ready};
 
     use futures_util::FutureExt;
-    use tokio::sync::oneshot;
 
     use super::*;
 

@@ -48,11 +48,11 @@ pub(crate) use peers::PeerEvent;
 pub use peers::{ActorGone, PeerHandle};
 pub(crate) use timeline::Batch;
 
-use crate::blocking::blocking;
 use crate::change_feed::ChangeFeed;
 use crate::metrics::{Metrics, Stage};
 use crate::server::TICK_MS;
 use crate::snapshot_files::SnapshotFiles;
+use crate::tasks::{blocking, spawn};
 use crate::traces::Trace;
 
 /// The longest that a stopping node keeps running to answer open requests.
@@ -528,7 +528,7 @@ impl Actor {
         if let Some(order) = effects.snapshot {
             let (done, metrics) = (self.chores_done.clone(), Arc::clone(&self.metrics));
             let written = self.databases.write(order);
-            tokio::spawn(async move {
+            spawn(async move {
                 let result = written.await;
                 metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
                 // The actor may be gone.
@@ -574,7 +574,7 @@ impl Actor {
     /// Runs `work` on a thread that may block, and passes the resulting event to the node.
     fn chore(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
         let done = self.chores_done.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Some(event) = blocking(work).await {
                 // The actor may be gone.
                 drop(done.send(event).await);
@@ -602,7 +602,7 @@ impl Actor {
         let reading = tokio::spawn(blocking(move || {
             reader.read(load.first, load.last, load.max_bytes).map_err(|error| error.to_string())
         }));
-        tokio::spawn(async move {
+        spawn(async move {
             // Always send a result: without one, the node would never apply another entry.
             let entries = reading.await.unwrap_or_else(|panic| Err(panic.to_string()));
             // The actor may be gone.

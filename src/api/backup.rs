@@ -33,9 +33,9 @@ use tracing::{debug, warn};
 use super::{Api, ApiError, convert};
 use crate::actor::NodeHandle;
 use crate::audit::Change;
-use crate::blocking::blocking;
 use crate::proto::v1;
 use crate::snapshot_files::Pace;
+use crate::tasks::{blocking, spawn};
 
 /// How many backups a node serves at a time. Each reads the disk that the log is written to, and may keep the space of
 /// a file that was removed.
@@ -184,7 +184,7 @@ impl Api {
             has_failed: false,
             stall: self.stall,
         };
-        tokio::spawn(send(contents, stamp, sender, self.handle.clone(), self.stall, place));
+        spawn(send(contents, stamp, sender, self.handle.clone(), self.stall, place));
         Ok(backup)
     }
 

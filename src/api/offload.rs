@@ -7,12 +7,13 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lograft_os::host::is_simulated;
 use rustix::process::nice;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
-use crate::blocking::{boxed, done};
+use crate::tasks::{boxed, done};
 use crate::tenants::{Pool, Share, Tenant};
 
 /// Larger pages are made on another thread. For smaller ones, handing over the work costs more than it saves.
@@ -98,7 +99,7 @@ impl Place {
             let _place = place;
             work();
         };
-        done(THREADS.spawn(work)).await;
+        done(THREADS.spawn(work.boxed())).await;
         result.await.expect("a panic there has ended the caller")
     }
 }

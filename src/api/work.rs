@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Api, ApiError, Certainty};
 use crate::actor::NodeHandle;
+use crate::tasks::spawn;
 use crate::tenants::{Pool, Share};
 
 /// How many keys the transactions of one user may look at that this node has sent and not answered yet.
@@ -98,9 +99,11 @@ impl Drop for Work {
     fn drop(&mut self) {
         let Some(share) = self.share.take() else { return };
         // Without a runtime, the program ends.
-        let Ok(runtime) = Handle::try_current() else { return };
+        if Handle::try_current().is_err() {
+            return;
+        }
         let handle = self.handle.clone();
-        runtime.spawn(async move {
+        spawn(async move {
             while may_lie_ahead(&handle).await {
                 sleep(RETRY).await;
             }

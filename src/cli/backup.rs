@@ -1,6 +1,5 @@
 //! `lograft snapshot`, `lograft backup`, `lograft restore` and `lograft verify`.
 
-mod args;
 mod render;
 
 use std::io::{IsTerminal, Write};
@@ -15,9 +14,7 @@ use crate::restore::{RestoreError, restore as restore_into};
 use crate::source::STDIN;
 use crate::verify::{FileFacts, VerifyError, verify as verify_path};
 
-pub(super) use args::{
-    BACKUP_NOTES, BackupArgs, RESTORE_NOTES, RestoreArgs, SnapshotArgs, VERIFY_NOTES, VerifyArgs,
-};
+use lograft_cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
 use super::verbs::{client, run};

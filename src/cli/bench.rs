@@ -1,6 +1,5 @@
 //! `lograft bench`: puts a load on a cluster and prints what it measured.
 
-mod args;
 mod render;
 
 use std::future::Future;
@@ -16,7 +15,7 @@ use crate::bench::{Load, Part, Target};
 use crate::client::{Client, Options};
 use crate::config::HttpUrl;
 
-pub(super) use args::{BENCH_NOTES, BenchArgs};
+use lograft_cli::command_line::BenchArgs;
 use render::Report;
 
 use super::exit::{Code, Failure, say};

@@ -27,12 +27,12 @@ use lograft_storage::Directory;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::args::ClusterArgs;
 use super::exit::{Code, Failure};
 use super::output::{self, quoted};
 use crate::client::TlsFiles;
 use crate::systemd;
 use child::{Event, Keeper, Stop};
+use lograft_cli::command_line::ClusterArgs;
 use plan::Plan;
 
 /// How long a node that died stays down. The pause doubles while it dies again and again.

@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
-use clap::Args;
 use hdrhistogram::Histogram;
 use lograft_os::Os as _;
 use lograft_os::process::raise_descriptor_limit;
@@ -16,6 +15,7 @@ use lograft_storage::{DirectoryError, HostOs};
 use tokio::time::Instant;
 
 use lograft_cli::args::{ClientArgs, Format};
+use lograft_cli::command_line::DoctorArgs;
 use lograft_cli::verbs::{self, connect_to};
 
 use super::exit::{Code, Failure};
@@ -24,13 +24,6 @@ use crate::client::diagnosis::{self, Asked, Finding, Grade, SLOW_FLUSH};
 use crate::client::{Answers, HttpUrl};
 use crate::proto::v1;
 use crate::verify::{VerifyError, verify};
-
-pub(super) const DOCTOR_NOTES: &str = "\
-Examples:
-  lograft doctor                          look at the cluster
-  lograft doctor --data-dir n1.lograft    look at this directory and its disk, too
-It asks the endpoints, and then all members that they know: one endpoint that answers is enough. It only writes a small
-file of its own, which it deletes, to see how long flushes take. The exit code is 1 if something is wrong.";
 
 /// A node with fewer descriptors turns clients away early.
 const FEW_DESCRIPTORS: u64 = 4096;
@@ -49,18 +42,6 @@ const ELECTIONS: u32 = 2;
 
 /// How many flushes are measured.
 const FLUSHES: usize = 200;
-
-#[derive(Debug, Args)]
-pub(super) struct DoctorArgs {
-    /// Look at this data directory and its disk, too
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// It always asks the whole cluster: this is only here because `status` and `health` have it
-    #[arg(long, hide = true)]
-    cluster: bool,
-    #[command(flatten)]
-    client: ClientArgs,
-}
 
 /// Looks at everything, and prints the worst first.
 pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {

@@ -7,9 +7,10 @@ use std::time::Duration;
 use clap::ColorChoice;
 use clap::error::ErrorKind;
 
-use super::args::{self, ClientArgs, ClusterArgs, ServeArgs, Verb};
 use super::exit::one_line;
 use crate::config::{HttpUrl, Layers, ServerConfig};
+use lograft_cli::args::ClientArgs;
+use lograft_cli::command_line::{self, ClusterArgs, ServeArgs, Verb};
 
 /// Any arguments, each ended by a zero byte, as `/proc` shows those of a process.
 ///
@@ -17,17 +18,18 @@ use crate::config::{HttpUrl, Layers, ServerConfig};
 pub fn arguments(bytes: &[u8]) -> &'static str {
     let bytes = bytes.strip_suffix(&[0]).unwrap_or(bytes);
     let arguments = bytes.split(|byte| *byte == 0).map(|argument| OsStr::from_bytes(argument).to_owned());
-    let cli = match args::parse(std::iter::once("lograft".into()).chain(arguments), ColorChoice::Never) {
-        Ok(cli) => cli,
-        Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
-            return "help";
-        }
-        Err(error) => {
-            let said = one_line(&error.render().to_string());
-            assert!(!said.contains('\n'), "one line: {said:?}");
-            return "refused";
-        }
-    };
+    let cli =
+        match command_line::parse(std::iter::once("lograft".into()).chain(arguments), ColorChoice::Never) {
+            Ok(cli) => cli,
+            Err(error) if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) => {
+                return "help";
+            }
+            Err(error) => {
+                let said = one_line(&error.render().to_string());
+                assert!(!said.contains('\n'), "one line: {said:?}");
+                return "refused";
+            }
+        };
     match cli.verb {
         Verb::Serve(args) | Verb::Config(args) => serve(&args),
         Verb::Cluster(args) => cluster(&args),

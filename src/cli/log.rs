@@ -17,9 +17,9 @@ use lograft_types::{EntryId, EntryKind};
 
 use crate::snapshot_files;
 
-use super::args::LogArgs;
 use super::exit::{Code, Failure, say};
 use super::output;
+use lograft_cli::command_line::LogArgs;
 
 #[cfg(test)]
 mod tests;

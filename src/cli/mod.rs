@@ -12,13 +12,9 @@
 //! - The flags of `serve` come from the table in [`crate::config`], not from a derived struct, so that flags,
 //!   environment and file cannot drift apart.
 
-mod args;
 mod backup;
 mod bench;
-mod cert;
 mod cluster;
-mod color;
-mod docs;
 mod doctor;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
@@ -28,20 +24,20 @@ mod node;
 mod parent;
 mod serve;
 mod signals;
-#[cfg(test)]
-mod start_command_tests;
 
 use std::process::ExitCode;
 
-use args::{Cli, Verb};
+use lograft_cli::command_line::{self, Cli, Verb};
 pub use lograft_cli::exit::{Code, Failure};
-use lograft_cli::{auth, exit, keys, lease, lock, member, output, render, top, txn, verbs, watch};
+use lograft_cli::{
+    auth, cert, color, docs, exit, keys, lease, lock, member, output, render, top, txn, verbs, watch,
+};
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     let color = color::wanted(&arguments);
-    let cli = match args::parse(arguments, color) {
+    let cli = match command_line::parse(arguments, color) {
         Ok(cli) => cli,
         Err(error) => return exit::bad_arguments(&error),
     };

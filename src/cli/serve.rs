@@ -1,25 +1,10 @@
 //! `lograft serve` and `lograft config`.
 
-use crate::config::{ConfigError, Layers, LogFormat, ServerConfig, render};
+use crate::config::{Layers, LogFormat, ServerConfig, render};
 
-use super::args::ServeArgs;
-use super::exit::{Code, Failure};
+use super::exit::Failure;
 use super::{logging, node, output, parent};
-
-impl From<ConfigError> for Failure {
-    fn from(error: ConfigError) -> Self {
-        let code = match &error {
-            ConfigError::Unreadable { .. }
-            | ConfigError::File { .. }
-            | ConfigError::UnknownKey { .. }
-            | ConfigError::Invalid { .. }
-            | ConfigError::Contradiction(_) => Code::BadArguments,
-            // The arguments themselves are valid.
-            ConfigError::OtherDirectory(_) => Code::Error,
-        };
-        Self::new(code, error.to_string())
-    }
-}
+use lograft_cli::command_line::ServeArgs;
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {

@@ -3,15 +3,11 @@
 use std::future::pending;
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use hyper_util::rt::TokioIo;
+use futures_util::FutureExt;
 use lograft_types::ClusterId;
 use tokio::time::sleep;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::seal::seal;
@@ -103,41 +99,21 @@ impl Dialer {
             known.as_ref().map_or_else(|| url.to_owned(), |url| format!("http://{}", url.authority()));
         let endpoint = Endpoint::from_shared(plain)?.connect_timeout(CONNECT_TIMEOUT);
         let is_tls = known.is_some_and(|url| url.is_tls());
-        let connector = Connector { dialer: self.clone(), member: member.to_owned(), is_tls };
-        settings(endpoint).connect_with_connector(connector).await
-    }
-}
-
-/// Connects to one member.
-struct Connector {
-    dialer: Dialer,
-    member: String,
-    is_tls: bool,
-}
-
-impl Service<Uri> for Connector {
-    type Response = TokioIo<Box<dyn Duplex>>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        let authority = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let (dialer, member) = (self.clone(), member.to_owned());
+        let connect = move || dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed();
+        net::channel(settings(endpoint), Box::new(connect)).await
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let (Dialer { tls, cluster, .. }, member) = (self.dialer.clone(), self.member.clone());
-        let is_tls = self.is_tls;
-        Box::pin(async move {
-            let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
-            if !is_tls {
-                return Ok(TokioIo::new(net::connect(&authority).await? as Box<dyn Duplex>));
-            }
-            let Some(tls) = tls else {
-                let why = "its URL is https://, and this node has no --peer-cert-file for TLS between nodes";
-                return Err(io::Error::other(why));
-            };
-            let stream = net::connect(&authority).await?;
-            Ok(TokioIo::new(Box::new(tls.connect(stream, &member, cluster).await?) as Box<dyn Duplex>))
-        })
+    async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+        if !is_tls {
+            return Ok(net::connect(&authority).await?);
+        }
+        let Some(tls) = self.tls else {
+            let why = "its URL is https://, and this node has no --peer-cert-file for TLS between nodes";
+            return Err(io::Error::other(why));
+        };
+        let stream = net::connect(&authority).await?;
+        Ok(Box::new(tls.connect(stream, &member, self.cluster).await?))
     }
 }

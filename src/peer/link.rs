@@ -38,9 +38,9 @@ use tracing::{debug, info, warn};
 use super::dial::Dialer;
 use super::wire;
 use crate::actor::{ActorGone, Outbox, Parcel, PeerHandle};
-use crate::blocking::blocking;
 use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
+use crate::tasks::{blocking, spawn};
 use lograft_client::wording;
 
 /// The first and the longest pause before another attempt to connect to a URL. A new node waits longer for somebody who
@@ -379,7 +379,7 @@ impl Link {
         let peer = self.peer.id;
         let mut request = Request::new(wire::vote_to_wire(self.envelope(), &vote));
         request.set_timeout(self.silence);
-        tokio::spawn(async move {
+        spawn(async move {
             match client.request_vote(request).await {
                 Ok(answer) => {
                     let (envelope, response) = wire::vote_response_from_wire(answer.get_ref());
@@ -403,7 +403,7 @@ impl Link {
         let peer = self.peer.id;
         let mut request = Request::new(wire::timeout_now_to_wire(self.envelope(), &request));
         request.set_timeout(self.silence);
-        tokio::spawn(async move {
+        spawn(async move {
             match client.timeout_now(request).await {
                 Ok(answer) => {
                     let (envelope, response) = wire::timeout_now_response_from_wire(answer.get_ref());

@@ -28,9 +28,9 @@ use super::proof::Proof;
 use super::service::{gone, refused};
 use super::wire;
 use crate::actor::PeerHandle;
-use crate::blocking::blocking;
 use crate::proto::v1;
 use crate::snapshot_files::{SnapshotFiles, load_threads};
+use crate::tasks::{blocking, spawn};
 
 /// The largest database file that a node takes: far more than fits into a node's memory.
 const MAX_FILE_BYTES: u64 = 1 << 40;
@@ -111,7 +111,7 @@ impl Receiver {
     ) -> mpsc::Receiver<Result<v1::InstallSnapshotResponse, Status>> {
         let (answers, answered) = mpsc::channel(ANSWERS);
         let receiver = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             if let Err(status) = receiver.receive(proof, requests, answers.clone()).await {
                 // The sender may be gone.
                 let _ = timeout(PATIENCE, answers.send(Err(status))).await;
@@ -152,7 +152,7 @@ impl Receiver {
             warn!(%peer, index, reason = status.message(), "a transfer of a database file broke off");
         }
         let receiver = self.clone();
-        tokio::spawn(async move { receiver.clean_up(turn).await });
+        spawn(async move { receiver.clean_up(turn).await });
         result
     }
 

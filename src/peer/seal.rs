@@ -56,7 +56,7 @@ mod tests {
     use crate::peer::Dialer;
     use crate::scripted_node::{CLUSTER, NODE};
     use crate::tls::Tls;
-    use crate::tls::authority::{Authority, Pair};
+    use lograft_cli::authority::{Authority, Pair};
 
     fn access(digests: &[&str]) -> Access {
         let user = |role: &str, tokens: &[&str]| User {

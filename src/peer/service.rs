@@ -33,6 +33,7 @@ use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
 use crate::snapshot_files::SnapshotFiles;
+use crate::tasks::spawn;
 use crate::tenants::Tenant;
 use lograft_client::wording;
 
@@ -185,7 +186,7 @@ impl RaftService {
             return;
         };
         let service = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let newcomer = Newcomer {
                 name: service.introduction.name.clone(),
                 incarnation: service.introduction.incarnation,
@@ -401,7 +402,7 @@ impl Raft for RaftService {
             slots: Arc::clone(&slots),
             most,
         };
-        tokio::spawn(receiver.run(request.into_inner()));
+        spawn(receiver.run(request.into_inner()));
 
         let actor = self.actor.clone();
         let responses = ReceiverStream::new(answered).map(move |answer: PeerResult| {
@@ -461,13 +462,7 @@ impl Raft for RaftService {
         let (answers, answered) = mpsc::channel::<ForwardResult>(most);
         let slots = Arc::new(Semaphore::new(most));
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
-        tokio::spawn(receive_forwards(
-            self.clone(),
-            proof,
-            request.into_inner(),
-            answers,
-            Arc::clone(&slots),
-        ));
+        spawn(receive_forwards(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result))

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use lograft_node::Introduction;
 use lograft_storage::{HostOs, LogReader};
 use tokio::sync::mpsc;
@@ -88,7 +89,7 @@ impl Supervisor {
             databases: self.databases.clone(),
             transfers,
         };
-        self.tasks.spawn(courier.run());
+        self.tasks.spawn(courier.run().boxed());
         let name = peer.name.clone();
         let link = Link {
             peer,
@@ -101,7 +102,7 @@ impl Supervisor {
             silence: self.silence,
             round_trips: self.metrics.round_trips(&name),
         };
-        self.tasks.spawn(link.run());
+        self.tasks.spawn(link.run().boxed());
     }
 }
 

@@ -32,10 +32,10 @@ use super::dial::Dialer;
 use super::link;
 use super::wire::{self, InstallAnswer};
 use crate::actor::{ActorGone, PeerHandle};
-use crate::blocking::blocking;
 use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
 use crate::snapshot_files::{Pace, SnapshotFiles};
+use crate::tasks::blocking;
 use lograft_client::wording;
 
 /// The size of a chunk.

@@ -10,7 +10,7 @@
 //! | whose certificate has expired, or is of an authority that is not trusted any more | in order, and after [`Patience::farewell`] at once |
 //! | with a response that nobody reads | after [`Patience::unread`], or twice that |
 //!
-//! The time limit of a request's body is in [`crate::memory`].
+//! The time limit of a request's body is in [`crate::request_budget`].
 
 use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn, ready};
@@ -52,7 +52,7 @@ use crate::{grpc, http};
 /// What a stream may send before it is read: a whole request, so that a Set never waits for a window.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// What a connection may send before it is read. Bytes are read as soon as they arrive and then count in
-/// [`crate::memory`], so this bounds only the bytes in between.
+/// [`crate::request_budget`], so this bounds only the bytes in between.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// How long the head of an HTTP/1.1 request may take, from the end of the request before it.
 const HEAD: Duration = Duration::from_secs(90);

@@ -21,6 +21,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -35,13 +36,13 @@ use ports::{Audience, Grace, Port, client_router, observer_router, peer_router};
 use crate::actor::{Actor, ActorEnd, NodeHandle, OpenedDisk};
 use crate::api::{Api, Exposure};
 use crate::audit::Audit;
-use crate::blocking::blocking;
 use crate::client::net::Listener;
 use crate::config::{ConfigError, HttpUrl, PortTls, ServerConfig, Timings};
 use crate::join::NotAwaited;
 use crate::metrics::{Metrics, Stage};
 use crate::peer::{Dialer, Neighbours, RaftService, Supervisor};
 use crate::proto::v1::raft_server::RaftServer;
+use crate::tasks::blocking;
 use crate::tls::{self, Tls};
 use crate::traces::Traces;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
@@ -220,7 +221,7 @@ impl Server {
         let in_use: Vec<_> =
             [&tls.clients, &tls.peers, &tls.observers].into_iter().flatten().cloned().collect();
         if !in_use.is_empty() {
-            background.spawn(tls::keep_fresh(in_use));
+            background.spawn(tls::keep_fresh(in_use).boxed());
         }
         let audit = config.audit_log.as_deref().map(|path| {
             Audit::open(path, config.audit_log_required)
@@ -245,7 +246,7 @@ impl Server {
                 .map_err(|why| StartError::Collector { url: collector.to_string(), why })
         });
         let metrics = Arc::new(Metrics::new(config.slow_request).with_traces(traces.transpose()?));
-        background.spawn(Arc::clone(&metrics).keep_recent());
+        background.spawn(Arc::clone(&metrics).keep_recent().boxed());
         let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
         let client_runtime = client_runtime(config.client_threads);
         let client_handle = client_runtime.as_ref().map_or_else(Handle::current, |own| own.handle().clone());
@@ -316,11 +317,9 @@ impl Server {
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor =
             Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
-        background.spawn(supervisor.measured(metrics).run());
+        background.spawn(supervisor.measured(metrics).run().boxed());
         if config.disable_rights {
-            background.spawn(async move {
-                rights::disable(api).await;
-            });
+            background.spawn(rights::disable(api).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
         moving.spawn(whereabouts.announce(handle.clone(), dialer));

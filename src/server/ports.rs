@@ -5,7 +5,7 @@
 //! write's outcome, and it hides the accept loop, which must survive whatever a connection does.
 //!
 //! Clients and peers have separate places ([`Places`]), so that a flood of clients keeps no peer out.
-//! [`connection`](super::connection) limits what a connection may do, and [`crate::memory`] limits what its requests
+//! [`connection`](super::connection) limits what a connection may do, and [`crate::request_budget`] limits what its requests
 //! may hold.
 
 use std::convert::Infallible;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{Request, Response, StatusCode};
 use axum::response::IntoResponse;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use lograft_node::limits::Limits;
 use lograft_types::ClusterId;
 use tokio::sync::watch;
@@ -355,7 +355,7 @@ impl Port {
         bound: Vec<Bound>,
         tls: &Option<Arc<Tls>>,
         stopping: &watch::Receiver<bool>,
-    ) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
+    ) -> impl Iterator<Item = BoxFuture<'static, ()>> {
         let (tls, stopping) = (tls.clone(), stopping.clone());
         bound.into_iter().map(move |(listener, url)| {
             let port = self.clone().with_tls(tls.clone().filter(|_| url.is_tls()));
@@ -364,6 +364,7 @@ impl Port {
                 // A dropped server has stopped.
                 let _ = stopping.wait_for(|stop| *stop).await;
             })
+            .boxed()
         })
     }
 

@@ -10,12 +10,6 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The scheme of a URI that names a member of one cluster: `lograft://CLUSTER/NAME`, with the cluster's id.
 const MEMBER_SCHEME: &str = "lograft://";
 
-/// The date and time, by which certificates are valid or not.
-#[expect(clippy::disallowed_methods, reason = "a certificate names times of the wall clock")]
-pub(crate) fn today() -> SystemTime {
-    SystemTime::now()
-}
-
 /// A certificate whose signatures were checked elsewhere.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {

@@ -9,7 +9,6 @@
 //! No session is resumed: each connection needs a certificate that is valid at that moment. It ends with that certificate
 //! ([`Tls::distrusts`]).
 
-pub(crate) mod authority;
 mod certificate;
 mod member;
 #[cfg(test)]
@@ -34,12 +33,13 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 use tracing::{info, warn};
 
-pub(crate) use certificate::{Certificate, today};
+pub(crate) use certificate::Certificate;
+pub(crate) use lograft_client::tls::today;
 
-use crate::blocking::blocking;
 use crate::client::net::Stream;
 use crate::config::PortTls;
 use crate::reload;
+use crate::tasks::blocking;
 
 /// How often the files are looked at.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);

@@ -9,9 +9,9 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::authority::{Authority, Folders, Pair, alternative_names, params};
 use super::*;
 use crate::scripted_node;
+use lograft_cli::authority::{Authority, Folders, Pair, alternative_names, params};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const HERE: &str = "127.0.0.1";
@@ -285,7 +285,7 @@ fn a_uri_names_a_member_of_one_cluster() {
     params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
     assert!(!certificate(&params).is_of("n1", Some(ClusterId::new(1))), "the URI binds it");
     assert!(
-        !certificate(&super::authority::params("n1", YEAR)).is_of("n1", None),
+        !certificate(&lograft_cli::authority::params("n1", YEAR)).is_of("n1", None),
         "the common name is for people"
     );
 }

@@ -7,6 +7,8 @@ use clap::error::ErrorKind;
 
 use super::output::visible;
 
+use lograft_config::ConfigError;
+
 /// The exit codes beside 0. Scripts rely on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -50,6 +52,21 @@ impl Failure {
             say(&self.message);
         }
         ExitCode::from(self.code as u8)
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Self {
+        let code = match &error {
+            ConfigError::Unreadable { .. }
+            | ConfigError::File { .. }
+            | ConfigError::UnknownKey { .. }
+            | ConfigError::Invalid { .. }
+            | ConfigError::Contradiction(_) => Code::BadArguments,
+            // The arguments themselves are valid.
+            ConfigError::OtherDirectory(_) => Code::Error,
+        };
+        Self::new(code, error.to_string())
     }
 }
 

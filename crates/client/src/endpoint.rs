@@ -6,23 +6,18 @@
 
 use std::io;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use hyper_util::rt::TokioIo;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_util::io::InspectReader;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
 use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::error::Error;
-use super::net::{self, Duplex};
+use super::net::{self, Connecting, Duplex};
 use super::tls::{self, TlsFiles};
 use super::url::HttpUrl;
 use super::wording::innermost;
@@ -135,9 +130,11 @@ impl Endpoint {
             Some((name, files)) => Some((name.clone(), files.connector()?)),
             None => None,
         };
-        let dial = Dial { authority: self.authority.clone(), tls, once: Some((first, Arc::clone(&open))) };
+        let mut dial =
+            Dial { authority: self.authority.clone(), tls, once: Some((first, Arc::clone(&open))) };
         let open = Arc::downgrade(&open);
-        let channel = match timeout_at(limit, self.transport.connect_with_connector(dial)).await {
+        let connecting = net::channel(self.transport.clone(), Box::new(move || dial.connect()));
+        let channel = match timeout_at(limit, connecting).await {
             Ok(connected) => connected.map_err(|error| innermost(&error))?,
             Err(_) => return Err(format!("no connection within {patience}")),
         };
@@ -161,11 +158,8 @@ pub(super) fn in_words(duration: Duration) -> String {
     humantime::format_duration(Duration::from_millis(round)).to_string()
 }
 
-/// A connection that reports what the node sends.
-type Watched = InspectReader<Box<dyn Duplex>, Box<dyn FnMut(&[u8]) + Send>>;
-
 /// Reports the first bytes that arrive, and keeps `open` as long as the connection.
-fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -> Watched {
+fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -> Box<dyn Duplex> {
     let mut watching = Some(first);
     let hear = move |bytes: &[u8]| {
         let _kept = &open;
@@ -175,7 +169,7 @@ fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -
             let _ = first.send(());
         }
     };
-    InspectReader::new(stream, Box::new(hear))
+    Box::new(InspectReader::new(stream, hear))
 }
 
 /// Connects once.
@@ -185,16 +179,8 @@ struct Dial {
     once: Option<(oneshot::Sender<()>, Arc<()>)>,
 }
 
-impl Service<Uri> for Dial {
-    type Response = TokioIo<Watched>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _uri: Uri) -> Self::Future {
+impl Dial {
+    fn connect(&mut self) -> Connecting {
         let (authority, tls, once) = (self.authority.clone(), self.tls.take(), self.once.take());
         Box::pin(async move {
             let Some((first, open)) = once else { return Err(io::Error::other("the connection was lost")) };
@@ -205,7 +191,7 @@ impl Service<Uri> for Dial {
                 }
                 None => plain,
             };
-            Ok(TokioIo::new(watched(stream, first, open)))
+            Ok(watched(stream, first, open))
         })
     }
 }

@@ -12,8 +12,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tonic::codegen::Service;
+use tonic::codegen::http::Uri;
+use tonic::transport::{self, Channel, Endpoint};
 
 /// Bytes in both directions: a connection, with TLS or without.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -129,6 +133,39 @@ fn without_delay(stream: TcpStream) -> Stream {
     // If the connection has broken already, its next use says so.
     let _ = stream.set_nodelay(true);
     Box::new(stream)
+}
+
+/// A connection that is being made.
+pub type Connecting = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
+
+/// Makes a channel for gRPC. `connect` makes each connection that it needs, with TLS if that is wanted.
+///
+/// Clients and peers all come here, and nothing is generic: so the client of HTTP/2 is compiled once.
+///
+/// # Errors
+/// That of the first connection.
+pub fn channel(
+    endpoint: Endpoint,
+    connect: Box<dyn FnMut() -> Connecting + Send>,
+) -> BoxFuture<'static, Result<Channel, transport::Error>> {
+    Box::pin(async move { endpoint.connect_with_connector(Connector(connect)).await })
+}
+
+struct Connector(Box<dyn FnMut() -> Connecting + Send>);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Duplex>>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _uri: Uri) -> Self::Future {
+        let connecting = self.0();
+        Box::pin(async move { connecting.await.map(TokioIo::new) })
+    }
 }
 
 /// A simulated network.

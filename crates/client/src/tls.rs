@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -11,6 +12,12 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
+
+/// The date and time, by which certificates are valid or not.
+#[expect(clippy::disallowed_methods, reason = "a certificate names times of the wall clock")]
+pub fn today() -> SystemTime {
+    SystemTime::now()
+}
 
 /// How everybody says that a certificate has expired, so that the diagnosis recognizes it.
 pub const EXPIRED: &str = "certificate has expired";

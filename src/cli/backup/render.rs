@@ -6,12 +6,12 @@ use lograft_storage::database::BackupStamp;
 use lograft_storage::inspect::Problem;
 use serde_json::{Value, json};
 
-use crate::cli::args::Format;
 use crate::cli::output::visible;
 use crate::cli::render::{line, table};
 use crate::proto::v1;
 use crate::restore::Restored;
 use crate::verify::{FileFacts, FileFindings, Findings, LogFindings};
+use lograft_cli::args::Format;
 use lograft_client::documents::{SnapshotDoc, id_text};
 
 #[cfg(test)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use crate::bench::{Checked, Part, Tally};
-use crate::cli::args::Format;
 use crate::cli::render::{line, table};
+use lograft_cli::args::Format;
 
 /// What was measured.
 #[derive(Clone, Debug, Default)]

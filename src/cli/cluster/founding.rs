@@ -150,7 +150,7 @@ mod tests {
     use lograft_storage::Meta;
 
     use super::*;
-    use crate::cli::args::ClusterArgs;
+    use lograft_cli::command_line::ClusterArgs;
 
     fn plan(dir: &Path) -> Plan {
         Plan::new(&ClusterArgs {

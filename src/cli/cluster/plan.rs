@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Parser;
 
-use super::super::args::{Cli, ClusterArgs, Verb};
 use super::super::exit::one_line;
 use super::super::output::quoted;
 use super::super::serve;
 use super::founding::other_cluster;
 use crate::client::TlsFiles;
 use crate::config::ServerConfig;
-use crate::tls::authority::{self, ADMIN, Authority, Pair};
+use lograft_cli::authority::{self, ADMIN, Authority, Pair};
+use lograft_cli::command_line::{Cli, ClusterArgs, Verb};
 use lograft_storage::Directory;
 use lograft_types::Member;
 

@@ -151,3 +151,9 @@ fn keeps_its_promises(config: &ServerConfig) {
         Err(error) => one_line(&error),
     }
 }
+
+#[cfg(test)]
+#[test]
+fn corpus() {
+    lograft_fuzzing::play("config", config, &["configured", "refused", "no layers"]);
+}

@@ -7,7 +7,7 @@ use clap::{ColorChoice, ValueEnum};
 
 /// What `--color` asks for. Parsing can already print help or errors, so the flag is looked up before. An invalid value
 /// is left for the parser to refuse.
-pub(super) fn wanted(arguments: &[OsString]) -> ColorChoice {
+pub fn wanted(arguments: &[OsString]) -> ColorChoice {
     let words: Vec<_> =
         arguments.iter().map(|argument| argument.to_string_lossy()).take_while(|word| word != "--").collect();
     let joined = words.iter().filter_map(|word| word.strip_prefix("--color="));
@@ -17,7 +17,7 @@ pub(super) fn wanted(arguments: &[OsString]) -> ColorChoice {
 }
 
 /// Whether the log on stderr is colored.
-pub(super) fn on_stderr(choice: ColorChoice) -> bool {
+pub fn on_stderr(choice: ColorChoice) -> bool {
     match choice {
         ColorChoice::Always => true,
         ColorChoice::Never => false,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::Found;
-use crate::client::Error;
+use lograft_client::Error;
 
 /// How many findings are kept as text.
 const MOST_FINDINGS: usize = 5;

@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -39,8 +40,7 @@ pub use plan::{Distribution, MAX_KEYS, Plan};
 use schedule::Schedule;
 pub use tally::{Part, Tally};
 
-use crate::client::{Client, Error};
-use crate::proto::v1;
+use lograft_client::{Client, Error, v1};
 
 /// How long a client waits after it could not connect. A refused connection fails at once: without a pause, the client
 /// would spin.
@@ -259,7 +259,7 @@ impl<T: Target> Load<T> {
     ) {
         let mut clients = JoinSet::new();
         for client in 0..self.plan.clients {
-            clients.spawn(work(Arc::clone(self), Arc::clone(meter), client));
+            clients.spawn(work(Arc::clone(self), Arc::clone(meter), client).boxed());
         }
         // Panics if a client has panicked.
         clients.join_all().await;

@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 
 use super::exit::{Code, Failure};
 use super::output;
-use crate::config::check_name;
-use crate::tls::authority::{self, ADMIN, Authority, Folders, Pair, VALID_DAYS, days};
+use crate::authority::{self, ADMIN, Authority, Folders, Pair, VALID_DAYS, days};
+use lograft_config::check_name;
 
 pub(super) const CERT_NOTES: &str = "\
 Examples:
@@ -27,7 +27,7 @@ To renew a certificate, make it again, and replace the files while the node runs
 Clients may reach a node at its name and at localhost in any case; --host adds other places.";
 
 #[derive(Debug, Args)]
-pub(super) struct CertArgs {
+pub struct CertArgs {
     #[command(subcommand)]
     verb: CertVerb,
 }
@@ -100,7 +100,7 @@ struct Validity {
 }
 
 /// Makes keys and certificates, and prints where they are.
-pub(super) fn run(args: &CertArgs) -> Result<(), Failure> {
+pub fn run(args: &CertArgs) -> Result<(), Failure> {
     // Once there are folders, the certificates belong there.
     if let CertVerb::All { nodes, folders, hosts, place } = &args.verb
         && (*folders || Folders::find(&place.dir).is_some())

@@ -1,9 +1,17 @@
-//! Work that waits for the disk or takes long, off the threads that serve.
+//! Tasks, and work that waits for the disk or takes long, off the threads that serve.
+//!
+//! The runtime is compiled four times for each type of task. So tasks are boxed, and are all of one type.
 
+use futures_util::FutureExt;
 use lograft_os::host::is_simulated;
 use lograft_os::threads;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+/// Runs a task beside the others of this runtime.
+pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(task.boxed())
+}
 
 /// Runs `work` on a thread that may block. If it panics, so does the caller.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

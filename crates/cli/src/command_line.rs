@@ -1,5 +1,11 @@
 //! The arguments of every verb.
 
+mod backup;
+mod bench;
+mod doctor;
+#[cfg(test)]
+mod start_command_tests;
+
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -11,15 +17,18 @@ use clap::{
 };
 use clap_complete::Shell;
 
-pub(super) use lograft_cli::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
+use backup::{BACKUP_NOTES, RESTORE_NOTES, VERIFY_NOTES};
+use bench::BENCH_NOTES;
+use doctor::DOCTOR_NOTES;
+
+pub use backup::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
+pub use bench::BenchArgs;
+pub use doctor::DoctorArgs;
+
+use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
 
 use super::auth::{AUTH_NOTES, AuthArgs, RoleArgs, TokenArgs, UserArgs};
-use super::backup::{
-    BACKUP_NOTES, BackupArgs, RESTORE_NOTES, RestoreArgs, SnapshotArgs, VERIFY_NOTES, VerifyArgs,
-};
-use super::bench::{BENCH_NOTES, BenchArgs};
 use super::cert::{CERT_NOTES, CertArgs};
-use super::doctor::{DOCTOR_NOTES, DoctorArgs};
 use super::keys::{DelArgs, GetArgs, LIST_NOTES, ListArgs, SET_NOTES, SetArgs};
 use super::lease::{LEASE_NOTES, LeaseArgs};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
@@ -27,7 +36,7 @@ use super::member::{MEMBER_NOTES, MemberArgs};
 use super::top::TopArgs;
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
-use crate::config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
+use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
 
 const TOP_EXAMPLES: &str = "\
 Examples:
@@ -87,7 +96,7 @@ Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1
 #[command(name = "lograft", version, max_term_width = 110)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
 #[command(after_help = format!("{TOP_EXAMPLES}\n\n{EXIT_CODES}"))]
-pub(super) struct Cli {
+pub struct Cli {
     /// When to color the help and the log of `serve`: auto (on a terminal, unless NO_COLOR is set), always or never
     #[arg(
         long,
@@ -98,9 +107,9 @@ pub(super) struct Cli {
         hide_possible_values = true,
         display_order = 900
     )]
-    pub(super) color: ColorChoice,
+    pub color: ColorChoice,
     #[command(subcommand)]
-    pub(super) verb: Verb,
+    pub verb: Verb,
 }
 
 /// The definition of the arguments. The flags of the client verbs may also stand before the verb; only the help of
@@ -119,7 +128,7 @@ fn client_flags() -> impl Iterator<Item = Arg> {
 ///
 /// # Errors
 /// What is wrong with them, or the help.
-pub(super) fn parse(
+pub fn parse(
     arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     color: ColorChoice,
 ) -> Result<Cli, clap::Error> {
@@ -158,7 +167,7 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
 
 /// The verbs.
 #[derive(Debug, Subcommand)]
-pub(super) enum Verb {
+pub enum Verb {
     /// Run a node
     #[command(after_help = SERVE_EXAMPLES)]
     Serve(ServeArgs),
@@ -279,30 +288,30 @@ Examples:
   lograft completions fish > ~/.config/fish/completions/lograft.fish";
 
 #[derive(Debug, Args)]
-pub(super) struct CompletionArgs {
+pub struct CompletionArgs {
     /// The shell
-    pub(super) shell: Shell,
+    pub shell: Shell,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct ManArgs {
+pub struct ManArgs {
     /// The verb to document, such as "serve" or "member add"; absent: the program
-    pub(super) verb: Vec<String>,
+    pub verb: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-pub(super) struct LogArgs {
+pub struct LogArgs {
     /// The node's data directory
-    pub(super) dir: PathBuf,
+    pub dir: PathBuf,
     /// Begin at this index
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
-    pub(super) from: u64,
+    pub from: u64,
     /// Print at most this many lines; 0: all
     #[arg(long, value_name = "LINES", default_value_t = 0)]
-    pub(super) limit: u64,
+    pub limit: u64,
     /// Print every record in the files: also terms and votes, sync markers, and entries that were replaced
     #[arg(long)]
-    pub(super) records: bool,
+    pub records: bool,
 }
 
 /// Flags for the nodes may follow after `--`.
@@ -314,33 +323,33 @@ With --base-client-port P, node i serves clients on P + 2(i − 1) and peers on 
 port.
 
 Each node logs to DIR/NAME.log. The nodes end with this process, however it ends.")]
-pub(super) struct ClusterArgs {
+pub struct ClusterArgs {
     /// How many nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    pub(super) nodes: u16,
+    pub nodes: u16,
     /// The directory for the nodes' data directories: n1.lograft, n2.lograft, …
     #[arg(long, value_name = "DIR", default_value = "./lograft-data")]
-    pub(super) data_dir: PathBuf,
+    pub data_dir: PathBuf,
     /// Speak TLS, with an authority of the cluster's own: nodes and clients need certificates, which are in DIR/certs
     #[arg(long)]
-    pub(super) tls: bool,
+    pub tls: bool,
     /// Do not restart a node that died
     #[arg(long)]
-    pub(super) no_restart: bool,
+    pub no_restart: bool,
     /// Use the ports from this one on instead of those below
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-    pub(super) base_client_port: Option<u16>,
+    pub base_client_port: Option<u16>,
     /// Flags for each node: lograft cluster -- --log-level debug
     #[arg(last = true, value_name = "SERVE-FLAGS")]
-    pub(super) serve_flags: Vec<String>,
+    pub serve_flags: Vec<String>,
 }
 
 /// The flags of `serve` and `config`: pairs of a setting and its value.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ServeArgs {
-    pub(super) flags: Vec<(String, String)>,
+pub struct ServeArgs {
+    pub flags: Vec<(String, String)>,
     /// Stop when stdin ends: the process that started this node is gone.
-    pub(super) exit_on_stdin_eof: bool,
+    pub exit_on_stdin_eof: bool,
 }
 
 const EXIT_ON_STDIN_EOF: &str = "exit-on-stdin-eof";
@@ -377,7 +386,7 @@ impl Args for ServeArgs {
 }
 
 /// The flag that names the configuration file.
-pub(super) fn config_file_flag() -> Arg {
+fn config_file_flag() -> Arg {
     Arg::new(CONFIG_FILE_SETTING)
         .long(CONFIG_FILE_SETTING)
         .value_name("FILE")
@@ -386,7 +395,7 @@ pub(super) fn config_file_flag() -> Arg {
 
 /// Clap only carries the text. The configuration parses it, because the value may also come from the environment or a
 /// file.
-pub(super) fn flag(setting: &Setting) -> Arg {
+fn flag(setting: &Setting) -> Arg {
     let default = setting.default.map_or(String::new(), |default| format!(" [default: {default}]"));
     let flag = match setting.kind {
         Kind::Switch => {
@@ -516,7 +525,7 @@ mod tests {
 
     #[test]
     fn the_readme_tells_each_limit_with_its_default() {
-        let readme = include_str!("../../README.md");
+        let readme = include_str!("../../../README.md");
         let flags: Vec<&str> = readme.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
         let told: Vec<(&str, Option<&str>)> =
             flags.iter().map(|row| (row.split('`').next().unwrap_or(row), row.split(" | ").nth(1))).collect();

@@ -22,8 +22,6 @@ use rcgen::{
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::today;
-
 /// How long a certificate is valid before it was made, for clocks that are late.
 const LATE_CLOCKS: Duration = Duration::from_secs(60 * 60);
 
@@ -37,20 +35,20 @@ const CLIENTS: &str = "clients";
 const CLIENTS_FILE: &str = "clients.crt";
 
 /// The client for whom [`provide`] makes a certificate.
-pub(crate) const ADMIN: &str = "admin";
+pub const ADMIN: &str = "admin";
 
 /// The hosts at which clients on the same machine reach a node.
 const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
 /// How long an authority is valid if nobody says otherwise, and a certificate.
-pub(crate) const VALID_DAYS: (u32, u32) = (3650, 365);
+pub const VALID_DAYS: (u32, u32) = (3650, 365);
 
 /// Makes what a whole cluster needs: an authority, unless there is one, and new certificates for these nodes and for the
 /// client [`ADMIN`].
 ///
 /// # Errors
 /// A file cannot be written or used, or a name cannot be in a certificate.
-pub(crate) fn provide<'a>(
+pub fn provide<'a>(
     dir: &Path,
     nodes: impl IntoIterator<Item = &'a str>,
     hosts: &[String],
@@ -66,13 +64,13 @@ pub(crate) fn provide<'a>(
 
 /// A directory with a folder for each node and each client: all that it needs, and nothing else. The clients have an authority
 /// of their own, in the folder `clients`.
-pub(crate) struct Folders {
+pub struct Folders {
     dir: PathBuf,
 }
 
 impl Folders {
     /// The folders in this directory; `None`: its certificates are all in one place.
-    pub(crate) fn find(dir: &Path) -> Option<Self> {
+    pub fn find(dir: &Path) -> Option<Self> {
         // The key may be in a safe place.
         Authority::files(&dir.join(CLIENTS)).cert.exists().then(|| Self { dir: dir.to_owned() })
     }
@@ -81,7 +79,7 @@ impl Folders {
     ///
     /// # Errors
     /// As for [`provide`].
-    pub(crate) fn provide(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Vec<PathBuf>, String> {
+    pub fn provide(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Vec<PathBuf>, String> {
         let (ca, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
         for dir in [dir, &dir.join(CLIENTS)] {
             if !Authority::files(dir).key.exists() {
@@ -101,7 +99,7 @@ impl Folders {
     ///
     /// # Errors
     /// The name is taken, or as there.
-    pub(crate) fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
+    pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
         let folder = self.dir.join(name);
         let is_a_clients = Pair::at(&folder, name).cert.exists() && !folder.join(CLIENTS_FILE).exists();
         if is_a_clients || [CLIENTS, ADMIN].contains(&name) {
@@ -118,7 +116,7 @@ impl Folders {
     ///
     /// # Errors
     /// The name is taken, or as there.
-    pub(crate) fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
+    pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         if name == CLIENTS || self.dir.join(name).join(CLIENTS_FILE).exists() {
             return Err(format!("the folder {name} is taken: choose another name for the client"));
         }
@@ -141,34 +139,34 @@ impl Folders {
     }
 }
 
-pub(crate) fn days(days: u32) -> Duration {
+pub fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 60 * 60)
 }
 
 /// A certificate authority. See the [module](self).
 #[derive(Debug)]
-pub(crate) struct Authority {
+pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     dir: PathBuf,
 }
 
 /// A certificate and its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Pair {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
+pub struct Pair {
+    pub cert: PathBuf,
+    pub key: PathBuf,
 }
 
 impl Pair {
     /// Where the certificate of this name and its key are.
-    pub(crate) fn at(dir: &Path, name: &str) -> Self {
+    pub fn at(dir: &Path, name: &str) -> Self {
         Self { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
     }
 }
 
 impl Authority {
     /// The authority's own files. The certificate is for everybody who trusts it.
-    pub(crate) fn files(dir: &Path) -> Pair {
+    pub fn files(dir: &Path) -> Pair {
         Pair::at(dir, CA)
     }
 
@@ -176,7 +174,7 @@ impl Authority {
     ///
     /// # Errors
     /// There is one already, or a file cannot be written.
-    pub(crate) fn create(dir: &Path, valid: Duration) -> Result<Self, String> {
+    pub fn create(dir: &Path, valid: Duration) -> Result<Self, String> {
         let pair = Pair::at(dir, CA);
         if let Some(there) = [&pair.cert, &pair.key].into_iter().find(|path| path.exists()) {
             return Err(format!(
@@ -199,7 +197,7 @@ impl Authority {
     ///
     /// # Errors
     /// A sentence that names the file.
-    pub(crate) fn open(dir: &Path) -> Result<Self, String> {
+    pub fn open(dir: &Path) -> Result<Self, String> {
         let Pair { cert, key } = Pair::at(dir, CA);
         let read = |path: &Path| {
             let text = fs::read_to_string(path);
@@ -240,7 +238,7 @@ impl Authority {
     ///
     /// # Errors
     /// A host that no certificate can have, or a file that cannot be written.
-    pub(crate) fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
+    pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
         let mut params = params(&format!("Lograft node {name}"), valid);
         params.subject_alt_names = vec![dns_name(name)?];
         for host in LOOPBACK.into_iter().chain(hosts.iter().map(String::as_str)) {
@@ -261,13 +259,13 @@ impl Authority {
     ///
     /// # Errors
     /// A file cannot be written.
-    pub(crate) fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
+    pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
         let mut params = params(name, valid);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(name, params)
     }
 
-    pub(super) fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
+    pub fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
         if name == CA {
             return Err(format!("{CA:?} is the name of the authority's own files: choose another name"));
         }
@@ -305,7 +303,7 @@ fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 }
 
 /// The names and addresses of whoever has this certificate; none if there is no such file.
-pub(super) fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
+pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
     if !cert.exists() {
         return Ok(Vec::new());
     }
@@ -334,13 +332,13 @@ fn new_key() -> KeyPair {
     KeyPair::generate().expect("the system has random numbers")
 }
 
-pub(super) fn params(common_name: &str, valid: Duration) -> CertificateParams {
+pub fn params(common_name: &str, valid: Duration) -> CertificateParams {
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, common_name);
     params.distinguished_name = subject;
-    params.not_before = (today() - LATE_CLOCKS).into();
-    params.not_after = (today() + valid).into();
+    params.not_before = (tls::today() - LATE_CLOCKS).into();
+    params.not_after = (tls::today() + valid).into();
     params
 }
 

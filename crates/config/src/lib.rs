@@ -12,7 +12,7 @@
 //! Each setting is decided alone: a file never hides flags or the environment. `lograft config` prints the result and
 //! where each value came from. An unknown key in the file is an error.
 //!
-//! # The way through this module
+//! # The way through this crate
 //! [`SETTINGS`] is the table; [`Layers`] merges; [`ServerConfig::from_layers`] checks each value and how they relate;
 //! [`ServerConfig::found`] makes the identity of a new data directory; [`ServerConfig::reconcile`] compares with the
 //! identity that a directory already has.
@@ -20,10 +20,12 @@
 //! # Caveats
 //! - Each member has one peer URL in `--initial-cluster`.
 
+#![forbid(unsafe_code)]
+
 mod cluster;
 mod error;
 #[cfg(any(test, fuzzing))]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod identity;
 mod layers;
 mod limits;
@@ -34,7 +36,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cluster::{advertised, check_name};
+pub use cluster::{advertised, check_name};
 pub use error::ConfigError;
 pub use identity::{Existing, Founded};
 pub use layers::{Layers, Origin};

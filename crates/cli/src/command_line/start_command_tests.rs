@@ -2,12 +2,12 @@
 
 use clap::Parser;
 
-use lograft_cli::member::{Place, start_command};
-use lograft_cli::output::quoted;
+use crate::member::{Place, start_command};
+use crate::output::quoted;
 use lograft_client::v1;
 
-use super::args::{Cli, Verb};
-use crate::config::{Layers, ServerConfig};
+use super::{Cli, Verb};
+use lograft_config::{Layers, ServerConfig};
 
 fn member(name: &str, peer_url: &str) -> v1::Member {
     v1::Member { name: name.to_owned(), peer_urls: vec![peer_url.to_owned()], ..Default::default() }

@@ -4,19 +4,19 @@ use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 
-use super::args::Cli;
+use super::command_line::Cli;
 use super::exit::{Code, Failure};
 use super::output;
 
 /// Prints the completions for a shell.
-pub(super) fn completions(shell: Shell) -> Result<(), Failure> {
+pub fn completions(shell: Shell) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "lograft", &mut script);
     output::print_bytes(&script)
 }
 
 /// Prints the manual page of the program, of a verb, or of a verb of a verb.
-pub(super) fn man(verb: &[String]) -> Result<(), Failure> {
+pub fn man(verb: &[String]) -> Result<(), Failure> {
     let mut command = Cli::command();
     command.build();
     for name in verb {

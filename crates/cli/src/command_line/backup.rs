@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use crate::cli::args::{ClientArgs, Format, config_file_flag, flag};
-use crate::config::{CONFIG_FILE_SETTING, SETTINGS, Setting};
+use super::{ClientArgs, Format, config_file_flag, flag};
+use lograft_config::{CONFIG_FILE_SETTING, SETTINGS, Setting};
 
-pub(in crate::cli) const BACKUP_NOTES: &str = "\
+pub(super) const BACKUP_NOTES: &str = "\
 Examples:
   lograft backup monday.db
   lograft --endpoints n2:2379 backup - | zstd > monday.db.zst
@@ -18,7 +18,7 @@ whole and verified, or not at all; a file of that name is never replaced. What g
 stdout is not verified: `lograft verify` does it. --command-timeout is how long the node
 may take to write the file before the first byte comes.";
 
-pub(in crate::cli) const RESTORE_NOTES: &str = "\
+pub(super) const RESTORE_NOTES: &str = "\
 Examples:
   lograft restore monday.db --name n1 --data-dir d1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
@@ -30,7 +30,7 @@ Restore the same file for every node of the new cluster, with the same --initial
 a new one: nodes of the old one, and nodes that did not restore the file, cannot join it.
 Keys keep their values and revisions. The flags mean what they mean to `serve`.";
 
-pub(in crate::cli) const VERIFY_NOTES: &str = "\
+pub(super) const VERIFY_NOTES: &str = "\
 Examples:
   lograft verify monday.db
   lograft verify /var/lib/lograft            of a stopped node
@@ -40,47 +40,47 @@ Nothing is changed. The exit code is 0 if everything is whole, 1 if something is
 3 if it is neither a data directory nor a database file.";
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct SnapshotArgs {
+pub struct SnapshotArgs {
     #[command(flatten)]
-    pub(in crate::cli) client: ClientArgs,
+    pub client: ClientArgs,
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct BackupArgs {
+pub struct BackupArgs {
     /// The file to write; "-" for stdout
-    pub(in crate::cli) file: PathBuf,
+    pub file: PathBuf,
     /// Take what the endpoint has, although no majority answers any more; the writes of the last moment may be missing
     #[arg(long)]
-    pub(in crate::cli) serializable: bool,
+    pub serializable: bool,
     #[command(flatten)]
-    pub(in crate::cli) client: ClientArgs,
+    pub client: ClientArgs,
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct RestoreArgs {
+pub struct RestoreArgs {
     /// The backup; "-" for stdin
-    pub(in crate::cli) file: PathBuf,
+    pub file: PathBuf,
     /// How to print
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
-    pub(in crate::cli) write_out: Format,
+    pub write_out: Format,
     #[command(flatten)]
-    pub(in crate::cli) settings: RestoreSettings,
+    pub settings: RestoreSettings,
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct VerifyArgs {
+pub struct VerifyArgs {
     /// A node's data directory, or a backup; "-" for a backup from stdin
     #[arg(value_name = "DIR|FILE")]
-    pub(in crate::cli) path: PathBuf,
+    pub path: PathBuf,
     /// How to print
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
-    pub(in crate::cli) write_out: Format,
+    pub write_out: Format,
 }
 
 /// The settings of `serve`, of which a restore reads a few: pairs of a setting and its value.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cli) struct RestoreSettings {
-    pub(in crate::cli) flags: Vec<(String, String)>,
+pub struct RestoreSettings {
+    pub flags: Vec<(String, String)>,
 }
 
 /// What the help shows. The others are taken, too, so that the flags of the node fit as they are.

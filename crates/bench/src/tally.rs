@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 
-use crate::client::Error;
+use lograft_client::Error;
 
 /// What one part of a load has measured, without its warm-up.
 #[derive(Clone, Debug)]

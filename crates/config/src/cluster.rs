@@ -34,7 +34,7 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
 }
 
 /// Checks a node's name.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), String> {
     let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
     let good = (1..=64).contains(&name.len()) && name.bytes().all(fits) && !name.starts_with(['.', '-']);
     if good {
@@ -46,7 +46,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Reads a URL at which others reach a node.
-pub(crate) fn advertised(text: &str) -> Result<HttpUrl, String> {
+pub fn advertised(text: &str) -> Result<HttpUrl, String> {
     let url = HttpUrl::parse(text)?;
     if url.is_unspecified() {
         return Err(format!(

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
 
-use crate::bench::{Distribution, MAX_KEYS, Plan};
-use crate::cli::args::ClientArgs;
-use crate::cli::exit::{Code, Failure};
-use crate::config::parse_duration;
+use super::ClientArgs;
+use crate::exit::{Code, Failure};
+use lograft_bench::{Distribution, MAX_KEYS, Plan};
+use lograft_config::parse_duration;
 
-pub(in crate::cli) const BENCH_NOTES: &str = "\
+pub(super) const BENCH_NOTES: &str = "\
 Examples:
   lograft bench                                        Sets in a closed loop for 10 s
   lograft bench --fill 1000000                         write a million keys, each once
@@ -29,7 +29,7 @@ the figures until then.";
 
 /// The load, and the cluster to put it on.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct BenchArgs {
+pub struct BenchArgs {
     /// Write this many keys first, each once
     #[arg(long, value_name = "KEYS", value_parser = value_parser!(u64).range(1..=MAX_KEYS))]
     fill: Option<u64>,
@@ -71,7 +71,7 @@ pub(in crate::cli) struct BenchArgs {
     consistency: Consistency,
     /// Give each write an id, as other commands do, so that it is sent again if its response is lost
     #[arg(long)]
-    pub(in crate::cli) request_ids: bool,
+    pub request_ids: bool,
     /// The keys drawn and the values follow from this number
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
@@ -79,7 +79,7 @@ pub(in crate::cli) struct BenchArgs {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
-    pub(in crate::cli) client: ClientArgs,
+    pub client: ClientArgs,
 }
 
 /// The largest key and value that a server can be configured to take.
@@ -124,7 +124,7 @@ impl BenchArgs {
     ///
     /// # Errors
     /// Arguments that contradict each other.
-    pub(super) fn plan(&self) -> Result<Plan, Failure> {
+    pub fn plan(&self) -> Result<Plan, Failure> {
         let wrong = |message: String| Err(Failure::new(Code::BadArguments, message));
         let fill = self.fill.unwrap_or(0);
         let keys = self.keys.or(self.fill).unwrap_or(Plan::default().keys);
@@ -176,7 +176,7 @@ impl BenchArgs {
     }
 
     /// How many connections to make, at most one per client.
-    pub(super) fn connections(&self) -> usize {
+    pub fn connections(&self) -> usize {
         usize::from(self.connections.unwrap_or(DEFAULT_CONNECTIONS.min(self.clients)))
     }
 }
