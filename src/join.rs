@@ -240,10 +240,19 @@ impl Newcomer {
                 Ok(Said::Joined(joined)) if joined.identity.node == wants => {
                     return Some(Ok(Outcome::Joined(joined)));
                 }
-                // It may look for another member here, at an address that is out of date.
                 Ok(Said::Refused(reason, id)) if id == wants => {
                     return Some(Err(NotAwaited { member: member.clone(), reason, may_be_known: false }));
                 }
+                // The clients of that member would find an empty cluster here.
+                Ok(Said::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
+                    let reason = format!(
+                        "its cluster has member {wants} at this address, whose name is not {}: start this node with the name that \
+                         `lograft member list` shows there, or remove that member, or choose another peer URL",
+                        self.name
+                    );
+                    return Some(Err(NotAwaited { member: member.clone(), reason, may_be_known: false }));
+                }
+                // A wrong address in another cluster must not stop this one.
                 Ok(Said::Joined(_) | Said::Refused(..) | Said::MayFound { .. } | Said::Nothing(_))
                 | Err(_) => {}
             }
@@ -542,6 +551,11 @@ pub(crate) fn judge(cluster: ClusterId, membership: &Membership, asks: &v1::Join
         )),
         Verdict::Awaited if asks.is_restored => Verdict::Refused(format!(
             "belongs to cluster {cluster}, which waits for {name} with an empty directory, not with a backup: use an empty one"
+        )),
+        // It only asks, because it has founded a cluster by itself.
+        Verdict::Awaited if asks.feature_level == 0 => Verdict::Refused(format!(
+            "cluster {cluster} waits for {name} with an empty directory, since `lograft member replace` or `add`: move this \
+             one away, and start the node again"
         )),
         verdict => verdict,
     }

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use lograft_node::Refusal;
-use lograft_types::{ClusterId, Member, NodeId};
+use lograft_types::{ClusterId, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
@@ -36,7 +36,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 struct Heard {
     /// The members that they know.
     names: BTreeSet<String>,
-    /// With this node, those who have answered are a majority of the members that it knows.
+    /// With this node, those who have answered are a majority of the voters that it knows.
     is_majority: bool,
 }
 
@@ -70,14 +70,13 @@ impl Registry {
             let ask = async |member: Member| {
                 let url = member.peer_urls.first()?;
                 let said = join::members(&dialer, &member.name, url, name.clone(), incarnation);
-                timeout(ANSWER, said).await.ok()?.ok()
+                Some((member.id, timeout(ANSWER, said).await.ok()?.ok()?))
             };
             let members = actor.members().await;
-            let others = members.len();
-            let said = join_all(members.into_iter().map(ask)).await;
-            let said: Vec<_> = said.into_iter().flatten().collect();
-            let is_majority = !said.is_empty() && 2 * (said.len() + 1) > others + 1;
-            let known = said.into_iter().flat_map(|said| said.members);
+            let asked: Vec<_> = members.iter().map(|member| member.id).collect();
+            let said: Vec<_> = join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect();
+            let is_majority = is_majority(actor.identity().node, &asked, &said);
+            let known = said.into_iter().flat_map(|(_, said)| said.members);
             Arc::new(Heard { names: known.map(|member| member.name).collect(), is_majority })
         };
         // What was asked for so long ago has just arrived, if a member was silent.
@@ -86,6 +85,14 @@ impl Registry {
         let is_known = names.iter().any(|name| certificate.is_of(name, cluster));
         (is_known || *is_majority).then_some(is_known)
     }
+}
+
+/// Whether this node and those who have answered are a majority. Learners do not count: the members can change without them.
+fn is_majority(own: NodeId, asked: &[NodeId], said: &[(NodeId, Membership)]) -> bool {
+    let Some((_, newest)) = said.iter().max_by_key(|(_, said)| said.index) else { return false };
+    let votes = |id: &&NodeId| !newest.learners.contains(id);
+    let answered = said.iter().map(|(id, _)| id).chain([&own]).filter(votes);
+    2 * answered.count() > asked.iter().chain([&own]).filter(votes).count()
 }
 
 /// What proves who sends the messages of one request or stream.
@@ -281,5 +288,14 @@ mod tests {
             let checked = proof.check(NodeId::new(77)).await;
             assert_eq!(checked.is_ok(), speaks, "one of {} has answered", others.len());
         }
+    }
+
+    #[test]
+    fn learners_make_no_majority_that_refuses_a_new_member() {
+        let [own, voter, other, learner, second] = [1, 2, 3, 4, 5].map(NodeId::new);
+        let known = Membership { learners: [learner, second].into(), ..Membership::first(&[]) };
+        let asked = [voter, other, learner, second];
+        assert!(!is_majority(own, &asked, &[(learner, known.clone()), (second, known.clone())]));
+        assert!(is_majority(own, &asked, &[(voter, known)]));
     }
 }

@@ -143,8 +143,9 @@ impl Whereabouts {
             let header = status.header;
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
-            if let Some(Stated { moved, source }) = &self.stated
-                && (*source == Source::Flag || self.is_only_at(&dialer, header, &own, &moved.peer_url).await)
+            // Any setting may be out of date. Where this member cannot reach itself, the others try what its handshakes say.
+            if let Some(Stated { moved, .. }) = &self.stated
+                && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
                 for MemberStatus { name, peer_urls, .. } in others {
                     let Some(url) = peer_urls.first() else { continue };

@@ -47,7 +47,6 @@ fn mount(at: &Path, options: &str) {
 #[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
 async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals() {
     let mut cluster = Cluster::new(3);
-    // There is space for the segments of 1, 2 and 4 MiB. The next one and a database file do not fit after them.
     let disks: Vec<_> = cluster
         .nodes
         .iter_mut()
@@ -62,8 +61,10 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
     let leader = cluster.leader().await;
     cluster.nodes[leader].set("kept", "1").await.expect("there is space");
     let value = "v".repeat(64 << 10);
+    let mut keys = 0;
     let refused = loop {
-        match cluster.nodes[leader].set("filler", &value).await {
+        keys += 1;
+        match cluster.nodes[leader].set(&format!("filler-{keys}"), &value).await {
             Ok(_) => {}
             Err(status) if status.code() == Code::ResourceExhausted => break status,
             // The last value may fit here and on no other node.
@@ -82,6 +83,8 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
     let leader = cluster.leader().await;
     let status = cluster.nodes[leader].status().await.expect("a status");
     assert!(status.disk_full);
+    let (code, said) = cluster.nodes[leader].doctor();
+    assert!(code == 1 && said.contains("full"), "{code}: {said}");
     let term = status.header.expect("a header").term;
     for place in 0..30 {
         // Each read needs a round of heartbeats.
@@ -109,8 +112,6 @@ async fn a_full_disk_is_left_by_deleting() {
     let node = &mut cluster.nodes[0];
     let disk = SmallDisk::mount(&node.data_dir.with_extension("disk"), "size=24m");
     node.data_dir = disk.0.join("data");
-    // The log needs room for three segments, whatever the state.
-    node.flags.push("--max-segment-bytes=1048576".to_owned());
     node.start();
     let value = "v".repeat(16 << 10);
     let mut keys = 0;
@@ -144,10 +145,7 @@ async fn a_full_disk_of_all_followers_is_left_by_deleting() {
         node.data_dir = disk.0.join("data");
         disk
     });
-    for node in &mut cluster.nodes {
-        node.flags.push("--max-segment-bytes=1048576".to_owned());
-        node.start();
-    }
+    cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.ready().await;
     cluster.heal("kept", "1").await;
     let value = "v".repeat(16 << 10);

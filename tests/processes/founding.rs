@@ -54,6 +54,13 @@ async fn a_first_member_without_its_disk_founds_no_second_cluster() {
     assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
     assert!(!first.logged("lograft member replace n1").is_empty(), "{}", first.log_tail());
 
+    // Nor under another name.
+    let name = std::mem::replace(&mut first.name, "default".to_owned());
+    first.start();
+    assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
+    assert!(!first.logged("whose name is not default").is_empty(), "{}", first.log_tail());
+    first.name = name;
+
     // It serves while nobody else is there, and stops as soon as it hears from them.
     others.iter_mut().for_each(Node::kill);
     assert!(!first.data_dir.exists(), "it is not in the way if the old one is put back");
@@ -131,4 +138,32 @@ async fn a_disk_of_an_earlier_life_of_the_cluster_stops_nobody() {
     fourth.terminate();
     fourth.start();
     fourth.eventually_sets("a new member", "stays").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_cluster_ends_also_if_its_member_was_replaced_meanwhile() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("kept", "yes").await;
+    cluster.converge().await;
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    wipe(first);
+    others[0].eventually_sets("kept", "yes").await;
+    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let (code, _, error) = run(&["member", "replace", "n1", "--endpoints", &endpoint]);
+    assert_eq!(code, 0, "{error}");
+    others.iter_mut().for_each(Node::kill);
+    first.is_told_the_members = false;
+    first.start();
+    first.eventually_sets("kept", "no").await;
+    others.iter_mut().for_each(Node::start);
+    assert_eq!(first.wait().code(), Some(6), "{}", first.log_tail());
+    assert!(!first.logged("waits for n1 with an empty directory").is_empty(), "{}", first.log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_tells_two_clusters_apart() {
+    let clusters = [Cluster::start(1).await, Cluster::start(1).await];
+    let endpoints = clusters.each_ref().map(|cluster| format!("127.0.0.1:{}", cluster.nodes[0].client_port));
+    let (code, said, _) = run(&["doctor", "--endpoints", &endpoints.join(",")]);
+    assert!(code == 1 && said.contains("clusters"), "{code}: {said}");
 }

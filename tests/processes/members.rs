@@ -153,6 +153,18 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     cluster.nodes[moving].eventually_logs("--initial-advertise-peer-urls is out of date").await;
     cluster.nodes[moving].eventually_sets("k", "w").await;
     assert_eq!(cluster.nodes[moving].logged("this member has moved").len(), 1);
+    assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await.as_ref(), Some(&newer));
+    // Nor while nobody leads: then it would ask the others to pass the change on.
+    cluster.nodes.iter_mut().for_each(Node::kill);
+    cluster.nodes[moving].start();
+    cluster.nodes[moving].eventually_logs("has not confirmed this member's address").await;
+    let said = cluster.nodes[moving].logged("has not confirmed this member's address").concat();
+    assert!(
+        !said.contains(&format!("127.0.0.1:{}", cluster.nodes[leader].peer_port)),
+        "it has asked: {said}"
+    );
+    cluster.nodes[leader].start();
+    cluster.nodes[moving].eventually_sets("k", "x").await;
     assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await, Some(newer));
 }
 

@@ -51,6 +51,11 @@ pub use open::{ExaminedLog, FreshLog};
 
 use compact::Removable;
 
+/// Segments grow only to a size of which the disk has room for this many.
+///
+/// 8: a node needs room for four, and the other half is for its database files.
+const FREE_SEGMENTS: u64 = 8;
+
 /// The record that ends a segment.
 const SEGMENT_END_BYTES: u64 = HEADER_BYTES as u64;
 /// The overhead of a segment: its header's page, its start record and its end record.
@@ -365,11 +370,11 @@ impl<O: Os> Log<O> {
         Some(preparation)
     }
 
-    /// The job of preparing the segment after the last one: twice as large as that one, or larger if the credit needs
-    /// it.
+    /// The job of preparing the segment after the last one: twice as large as that one while segments grow, or larger if
+    /// the credit needs it.
     fn preparation(&self, wanted_bytes: u64) -> Preparation<O> {
         let last = self.last_segment();
-        let usual_bytes = last.size_bytes.saturating_mul(2).min(self.options.max_segment_bytes);
+        let usual_bytes = last.size_bytes.saturating_mul(2).min(self.full_grown_bytes());
         let needed_bytes = match wanted_bytes {
             0 => 0,
             _ => wanted_bytes
@@ -385,6 +390,15 @@ impl<O: Os> Log<O> {
         };
         let header = SegmentHeader::new(self.identity, last.id + 1, size_bytes);
         Preparation { os: self.os.clone(), dir: self.dir.clone(), header, size }
+    }
+
+    /// The size at which segments stop doubling. They never shrink, and no delete frees the last two. So on a small disk they
+    /// stay small, or they alone would fill it for good.
+    fn full_grown_bytes(&self) -> u64 {
+        // If the disk does not say, the preparation finds out.
+        let share_bytes = self.os.free_bytes(&self.dir).unwrap_or(u64::MAX) / FREE_SEGMENTS;
+        let fitting_bytes: u64 = 1 << share_bytes.max(1).ilog2();
+        fitting_bytes.max(self.last_segment().size_bytes).min(self.options.max_segment_bytes)
     }
 
     /// The newest segment, prepared or active.
@@ -480,7 +494,7 @@ impl<O: Os> Log<O> {
             if self.preparing.is_some() || largest > capacity(MAX_SEGMENT_BYTES) {
                 return Err(no_room);
             }
-            let usual_bytes = capacity(self.options.max_segment_bytes);
+            let usual_bytes = capacity(self.full_grown_bytes());
             match self.preparation(if largest > usual_bytes { largest } else { 0 }).run() {
                 Ok(segment) => self.prepared(segment),
                 Err(error) => {

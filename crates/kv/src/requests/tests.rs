@@ -171,3 +171,10 @@ fn pitfall_127_a_long_response_is_not_remembered() {
     assert_eq!(run(&mut store, &once("b", swap)), Outcome { effect, ..first }, "it is not applied again");
     assert!(store.size_bytes() < before + 200, "{} bytes after {before}", store.size_bytes());
 }
+
+#[test]
+fn a_request_has_the_same_digest_in_every_version() {
+    // Members of two versions may get the first attempt and the second.
+    let spelled = br#"{"command":"SET","key":"k","value":"1","request_id":"a""#;
+    assert_eq!(named("a").digest(None, &once("a", set("k", "1")).encode()), XxHash3_64::oneshot(spelled));
+}
