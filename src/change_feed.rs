@@ -6,12 +6,14 @@
 //! A watch that knows everything sleeps until a key that it watches changes. So thousands of watches cost a change only
 //! as much as it takes to find those that it concerns.
 
+mod delivery_queue;
 mod interval_tree;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
 use lograft_kv::{Access, Change, Reading, Watcher, Window};
 use lograft_node::Header;
@@ -55,6 +57,7 @@ struct State {
     asleep: IntervalTree<Sleepers>,
     /// The watches that wait until the node has applied a revision that their clients have heard of, by that revision.
     early: BTreeMap<(Revision, u64), Arc<Alarm>>,
+    queues: BTreeMap<Tenant, Weak<DeliveryQueue>>,
     next_id: u64,
 }
 
@@ -86,7 +89,9 @@ pub(crate) struct Subscription {
     alarm: Arc<Alarm>,
     /// What the watch knows.
     pub(crate) watcher: Watcher,
-    _place: Share,
+    /// Shared with the other watches of its tenant.
+    pub(crate) queue: Arc<DeliveryQueue>,
+    place: Share,
 }
 
 impl ChangeFeed {
@@ -99,6 +104,7 @@ impl ChangeFeed {
             watches: 0,
             asleep: IntervalTree::default(),
             early: BTreeMap::new(),
+            queues: BTreeMap::new(),
             next_id: 0,
         };
         Self {
@@ -201,7 +207,13 @@ impl ChangeFeed {
         state.watches += 1;
         state.next_id += 1;
         let (feed, id) = (Arc::clone(self), state.next_id);
-        Ok(Subscription { feed, id, alarm: Arc::default(), watcher, _place: place })
+        let queue = state.queues.get(&tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::default();
+            state.queues.retain(|_, queue| queue.strong_count() > 0);
+            state.queues.insert(tenant, Arc::downgrade(&queue));
+            queue
+        });
+        Ok(Subscription { feed, id, alarm: Arc::default(), watcher, queue, place })
     }
 }
 
@@ -242,6 +254,11 @@ impl Subscription {
             Reading::ChangeBatch(_) | Reading::Unfinished | Reading::Behind => {}
         }
         Ok(reading)
+    }
+
+    /// To whom the watch counts.
+    pub(crate) const fn tenant(&self) -> Tenant {
+        self.place.tenant()
     }
 
     /// Waits until there may be something to read.

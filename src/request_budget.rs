@@ -253,12 +253,8 @@ impl Exchanges {
         } else {
             self.memory.spare_bytes
         };
-        self.memory.receive(self.tenant(), bytes, kept_bytes)
-    }
-
-    /// Who shares the budgets with others: an address, because they are needed before anybody is known.
-    fn tenant(&self) -> Tenant {
-        self.from.map(Tenant::at).unwrap_or_default()
+        // Addresses share this budget, not users: it is needed before anybody is known.
+        self.memory.receive(self.from.map(Tenant::at).unwrap_or_default(), bytes, kept_bytes)
     }
 
     /// So many frames have come.
@@ -309,13 +305,12 @@ impl Exchange {
         EXCHANGE.scope(self, serve)
     }
 
-    async fn take_room(&self, bytes: usize, until: Instant) -> Result<(), RequestError> {
+    async fn take_room(&self, tenant: Tenant, bytes: usize, until: Instant) -> Result<(), RequestError> {
         // Before it waits: others may wait for the same.
         self.give_back_room();
         let connection = &self.connection;
         let bytes = bytes.min(connection.memory.share_bytes);
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let tenant = connection.tenant();
         let is_stream = self.is_stream.load(Ordering::Relaxed);
         let port = if is_stream { &connection.memory.news } else { &connection.memory.sending };
         let room = async {
@@ -380,9 +375,13 @@ pub(crate) fn from() -> Option<IpAddr> {
 ///
 /// # Errors
 /// [`RequestError::Overloaded`] if there is no room by `until`.
-pub(crate) async fn for_response(bytes: usize, until: Instant) -> Result<(), RequestError> {
+pub(crate) async fn for_response(
+    tenant: impl FnOnce() -> Tenant,
+    bytes: usize,
+    until: Instant,
+) -> Result<(), RequestError> {
     match EXCHANGE.try_with(Arc::clone) {
-        Ok(exchange) if bytes > SMALL_BYTES => exchange.take_room(bytes, until).await,
+        Ok(exchange) if bytes > SMALL_BYTES => exchange.take_room(tenant(), bytes, until).await,
         _ => Ok(()),
     }
 }
@@ -408,11 +407,11 @@ pub(crate) fn of_a_stream() -> StreamExchange {
 ///
 /// # Errors
 /// [`RequestError::Overloaded`] if there is no place now.
-pub(crate) fn begin_stream() -> Result<Option<Share>, RequestError> {
+pub(crate) fn begin_stream(tenant: Tenant) -> Result<Option<Share>, RequestError> {
     let Ok(connection) = EXCHANGE.try_with(|exchange| Arc::clone(&exchange.connection)) else {
         return Ok(None);
     };
-    let place = connection.memory.streams.take(connection.tenant(), 1);
+    let place = connection.memory.streams.take(tenant, 1);
     let place = place.ok_or(RequestError::Overloaded { what: "the number of streams", limit: STREAMS })?;
     of_a_stream();
     Ok(Some(place))
@@ -424,10 +423,18 @@ impl StreamExchange {
         self.0.clone()
     }
 
-    /// Waits until there is room for a response of this size.
-    pub(crate) async fn for_news(&self, bytes: usize) {
-        let Some(exchange) = self.0.as_ref().filter(|_| bytes > SMALL_NEWS_BYTES / 2) else { return };
-        while exchange.take_room(bytes, Instant::now() + ROOM_PATIENCE).await.is_err() {}
+    /// Whether it has the room that a response of this size needs.
+    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+        let Some(exchange) = self.0.as_ref().filter(|_| bytes > SMALL_NEWS_BYTES / 2) else { return true };
+        let needed = bytes.min(exchange.connection.memory.share_bytes);
+        let room = exchange.room.lock().unwrap_or_else(PoisonError::into_inner);
+        room.as_ref().is_some_and(|room| room.of_port.amount() >= needed)
+    }
+
+    /// Waits until it has.
+    pub(crate) async fn for_news(&self, tenant: Tenant, bytes: usize) {
+        let Some(exchange) = self.0.as_ref().filter(|_| !self.has_room(bytes)) else { return };
+        while exchange.take_room(tenant, bytes, Instant::now() + ROOM_PATIENCE).await.is_err() {}
     }
 }
 

@@ -17,7 +17,6 @@ use super::keys::with_key;
 use super::offload::{KEY_BYTES, offload};
 use super::{Api, ApiError, work};
 use crate::proto::v1;
-use crate::request_budget;
 
 /// The most leases, or attached keys, in one response.
 const MAX_LISTED: usize = 1000;
@@ -142,11 +141,15 @@ impl Api {
             let (bytes, max_bytes) = (KEY_BYTES * store.count_attached(lease), self.limits().max_list_bytes);
             let _place = self.place_for(bytes, timeout).await?;
             // Before they are copied: many may ask for the same.
-            let listed_bytes = store.attached_keys(lease).take(MAX_LISTED).map(<[u8]>::len).sum::<usize>();
-            request_budget::for_response(listed_bytes.min(max_bytes), self.deadline(timeout)).await?;
+            let listed_bytes = store
+                .attached_keys_after(lease, &ask.start_after)
+                .take(MAX_LISTED)
+                .map(<[u8]>::len)
+                .sum::<usize>();
+            self.room_for(listed_bytes.min(max_bytes), self.deadline(timeout)).await?;
             let listed = move || {
                 let is_known = user.is_none_or(|user| store.knows_keys_of(&user, lease));
-                is_known.then(|| attached(&store, lease, max_bytes))
+                is_known.then(|| attached(&store, lease, &ask.start_after, max_bytes))
             };
             offload(self.tenant(), bytes, listed).await.ok_or_else(|| self.lacks_keys_of_lease())?
         } else {
@@ -200,10 +203,10 @@ fn listed(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> (V
     (leases, rest.next().is_some())
 }
 
-/// The keys that are attached to a lease, and whether there are more.
-fn attached(store: &Store, lease: LeaseId, max_bytes: usize) -> (Vec<v1::KeyValue>, bool) {
+/// The first keys after this one that are attached to a lease, and whether there are more.
+fn attached(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) -> (Vec<v1::KeyValue>, bool) {
     let (mut kvs, mut bytes) = (Vec::new(), 0);
-    for key in store.attached_keys(lease) {
+    for key in store.attached_keys_after(lease, after) {
         bytes += key.len();
         if kvs.len() == MAX_LISTED || bytes > max_bytes {
             return (kvs, true);

@@ -184,7 +184,7 @@ impl Api {
         let key = keys::read_key(&request);
         let answer = self.handle.request(request, timeout).instrument(span).await?;
         self.may_read(answer.guard.as_deref(), &key.map(|key| KeyRange::only(&key)))?;
-        request_budget::for_response(answer.body.size_bytes(), until).await?;
+        self.room_for(answer.body.size_bytes(), until).await?;
         keys::get_response(answer)
     }
 
@@ -202,7 +202,7 @@ impl Api {
         let request = keys::set_request(set, self.limits(), self.is_guarded(timeout).await?)?;
         let prev_of = keys::written_key(&request).filter(|_| prev_kv);
         if prev_of.is_some() {
-            request_budget::for_response(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
         }
         let answer = self.write(request, timeout).instrument(span).await?;
         keys::set_response(answer, prev_of.as_ref(), asked)
@@ -222,7 +222,7 @@ impl Api {
         let request = keys::delete_request(delete, self.limits(), self.is_guarded(timeout).await?)?;
         let prev_of = keys::written_key(&request).filter(|_| prev_kv);
         if prev_of.is_some() {
-            request_budget::for_response(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
         }
         let answer = self.write(request, timeout).instrument(span).await?;
         keys::delete_response(answer, prev_of.as_ref(), asked)
@@ -263,7 +263,7 @@ impl Api {
             _ => return Err(ApiError::misfit()),
         };
         let bytes = page.size_bytes();
-        request_budget::for_response(bytes, until).await?;
+        self.room_for(bytes, until).await?;
         Ok(offload(self.tenant(), bytes, move || keys::list_response(answer.header, &page)).await)
     }
 
@@ -354,8 +354,7 @@ impl Api {
         if txn.is_write() {
             // What users share comes first: whoever waits for it holds nothing else.
             let work = self.admit(&txn, until).await?;
-            request_budget::for_response(txn.max_returned_bytes(self.limits().max_value_bytes), until)
-                .await?;
+            self.room_for(txn.max_returned_bytes(self.limits().max_value_bytes), until).await?;
             let timeout = Some(until.saturating_duration_since(Instant::now()));
             let request = ClientRequest::Write(keys::marked(Command::Txn(txn), once));
             let answer = work::after(work, self.write(request, timeout).await)?;
@@ -369,7 +368,7 @@ impl Api {
         let user = self.user(guard)?;
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
         let effect = self.search(cost_bytes, until, move || store.read(user.as_deref(), &txn)).await?;
-        request_budget::for_response(effect.size_bytes(), until).await?;
+        self.room_for(effect.size_bytes(), until).await?;
         Ok((header, effect))
     }
 
@@ -384,6 +383,11 @@ impl Api {
         let found = offload_by(self.tenant(), cost_bytes, until, look).await;
         let what = "the number of searches of a user at a time";
         found.ok_or_else(|| RequestError::Overloaded { what, limit: offload::AT_A_TIME }.into())
+    }
+
+    /// Waits until the caller has room for a response of so many bytes.
+    async fn room_for(&self, bytes: usize, until: Instant) -> Result<(), RequestError> {
+        request_budget::for_response(|| self.tenant(), bytes, until).await
     }
 
     /// Waits for a place among the Lists, if work on so many bytes leaves this thread.

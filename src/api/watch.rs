@@ -31,6 +31,9 @@ pub const PROGRESS: Duration = Duration::from_secs(10);
 /// A response ends with the revision that brings it to this many bytes.
 const RESPONSE_BYTES: usize = 64 * KIB;
 
+/// To look for changes and to send a response is as much work as to send this many bytes more.
+const LOOK_BYTES: usize = KIB;
+
 /// After a response, the next one gathers what changes for this long. Otherwise, a thousand watches of a busy key would
 /// cost more than the writes.
 const GATHERING: Duration = Duration::from_millis(10);
@@ -67,6 +70,21 @@ struct Wanted {
     prev_kv: bool,
     progress: bool,
     differences: bool,
+}
+
+impl Wanted {
+    fn includes(self, change: &Change) -> bool {
+        if change.stored.is_some() { self.sets } else { self.deletions }
+    }
+
+    /// How many bytes of a change are sent, at most.
+    fn bytes_of(self, change: &Change) -> usize {
+        match &change.prev {
+            _ if !self.includes(change) => 0,
+            Some(prev) if !self.prev_kv => change.encoded_bytes() - prev.value.len(),
+            _ => change.encoded_bytes(),
+        }
+    }
 }
 
 /// What a client is told at a time.
@@ -215,7 +233,7 @@ impl Watch {
             if self.is_ahead {
                 self.check_history().await?;
             }
-            match self.subscription.read(RESPONSE_BYTES) {
+            match self.read().await {
                 Err(NoFeed::Closed | NoFeed::Full) => return Err(ApiError::watch_ended()),
                 // Tell at once from which revision on.
                 // Or what the client has heard of elsewhere is not here yet.
@@ -237,14 +255,15 @@ impl Watch {
                 Ok(Reading::Unfinished) => yield_now().await,
                 Ok(Reading::ChangeBatch(news)) => {
                     self.gathers = news.position.complete >= self.api.handle.feed().present().revision;
-                    if let Some(news) = self.wanted(news).await {
+                    if let Some(news) = self.wanted(news) {
                         break news;
                     }
                 }
                 Ok(Reading::Behind) => {
                     if let Some(news) = self.catch_up().await?
-                        && let Some(news) = self.wanted(news).await
+                        && let Some(news) = self.wanted(news)
                     {
+                        self.exchange.for_news(self.subscription.tenant(), news.cost_bytes()).await;
                         break news;
                     }
                 }
@@ -257,6 +276,32 @@ impl Watch {
         }
         self.last = Some(Instant::now());
         Ok(news)
+    }
+
+    /// Looks into the window when it is this watch's turn. There is room to send the changes that it returns.
+    async fn read(&mut self) -> Result<Reading, NoFeed> {
+        let Self { subscription, exchange, wanted, .. } = self;
+        loop {
+            subscription.queue.turn().await;
+            let known = subscription.watcher.position();
+            let reading = subscription.read(RESPONSE_BYTES)?;
+            let (work_bytes, sent_bytes) = match &reading {
+                Reading::ChangeBatch(news) => {
+                    let sent_bytes = news.changes.iter().map(|change| wanted.bytes_of(change)).sum();
+                    (KEY_BYTES * news.changes.len() + sent_bytes, sent_bytes)
+                }
+                Reading::Unfinished | Reading::Behind => (RESPONSE_BYTES, 0),
+                Reading::Nothing | Reading::Early(_) => (0, 0),
+            };
+            subscription.queue.spend(LOOK_BYTES + work_bytes);
+            if exchange.has_room(sent_bytes) {
+                return Ok(reading);
+            }
+            // Thousands may wait, so none keeps the changes meanwhile: it reads them again.
+            drop(reading);
+            subscription.watcher = Watcher::new(subscription.watcher.range().clone(), known);
+            exchange.for_news(subscription.tenant(), sent_bytes).await;
+        }
     }
 
     /// All news as a stream. It ends after an error.
@@ -349,21 +394,13 @@ impl Watch {
     }
 
     /// What the client wants to hear of this news.
-    async fn wanted(&mut self, mut news: lograft_kv::ChangeBatch) -> Option<WatchMessage> {
-        let Wanted { sets, deletions, prev_kv, .. } = self.wanted;
-        if !sets || !deletions {
-            news.changes.retain(|change| if change.stored.is_some() { sets } else { deletions });
-        }
+    fn wanted(&self, mut news: lograft_kv::ChangeBatch) -> Option<WatchMessage> {
+        news.changes.retain(|change| self.wanted.includes(change));
         // Whoever waits for what is there must hear when that was all.
         if news.changes.is_empty() && !news.is_difference {
             return None;
         }
-        let unsent = |change: &Change| match &change.prev {
-            Some(prev) if !prev_kv => prev.value.len(),
-            _ => 0,
-        };
-        let sizes = news.changes.iter().map(|change| change.size_bytes() - unsent(change));
-        self.exchange.for_news(sizes.sum()).await;
+        let prev_kv = self.wanted.prev_kv;
         Some(WatchMessage { header: self.api.handle.feed().present(), news, prev_kv, has_position: true })
     }
 
@@ -379,7 +416,7 @@ impl Watch {
 impl WatchMessage {
     /// What it costs to write it down: as much as handling this many bytes.
     pub(crate) fn cost_bytes(&self) -> usize {
-        self.news.changes.iter().map(|change| KEY_BYTES + change.size_bytes()).sum()
+        self.news.changes.iter().map(|change| change.encoded_bytes()).sum()
     }
 
     fn position(&self) -> String {

@@ -19,6 +19,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::actor::NodeHandle;
 use crate::api::ApiError;
+use crate::api::caller::tenant;
 use crate::request_budget;
 use crate::shared_answer::SharedAnswer;
 
@@ -114,7 +115,8 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let place = request_budget::begin_stream().map_err(ApiError::from)?;
+        let tenant = tenant(self.handle.feed().guard().as_deref());
+        let place = request_budget::begin_stream(tenant).map_err(ApiError::from)?;
         let watched = self.find(&request.into_inner().service);
         let (handle, last) = (self.handle.clone(), self.last.clone());
         let start = (handle, last, place, None);

@@ -46,7 +46,7 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<v1::KeepAliveRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, tonic::Status> {
-        let place = request_budget::begin_stream().map_err(ApiError::from)?;
+        let place = request_budget::begin_stream(self.0.tenant()).map_err(ApiError::from)?;
         let (api, caller, exchange) = (self.0.clone(), Caller::current(), request_budget::current());
         let answered = request.into_inner().map(move |asked| {
             let (api, caller, exchange) = (api.clone(), caller.clone(), exchange.clone());

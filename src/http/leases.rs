@@ -52,8 +52,9 @@ pub(super) async fn revoke(api: Api, parts: &Parts) -> Result<Response<Body>, Ap
 
 /// Tells how much time is left of a lease.
 pub(super) async fn time_to_live(api: Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
-    let keys = Query::parse(parts.uri.query(), &["keys"])?.flag("keys")?;
-    let time = api.time_to_live(v1::TimeToLiveRequest { id: id(parts)?, keys }, None).await?;
+    let query = Query::parse(parts.uri.query(), &["keys", "start_after"])?;
+    let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));
+    let time = api.time_to_live(v1::TimeToLiveRequest { id: id(parts)?, keys, start_after }, None).await?;
     Ok(respond::long(&api, time, TimeToLiveDoc::from).await)
 }
 

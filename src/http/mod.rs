@@ -9,7 +9,7 @@
 //! | `DELETE /v1/kv` | removes all keys of a range: `prefix`, `start` and `end`; a JSON document |
 //! | `POST /v1/txn` | carries out several operations at once: the fields of the gRPC message; a JSON document |
 //! | `GET /v1/leases`, `POST /v1/leases` | the leases; grants one with `ttl_ms` and, if wanted, an `id` and a `name`; JSON documents |
-//! | `GET /v1/leases/{id}` | how much time is left of a lease; with `keys`, the attached keys; a JSON document |
+//! | `GET /v1/leases/{id}` | how much time is left of a lease; with `keys`, the attached keys, after `start_after`; a JSON document |
 //! | `POST /v1/leases/{id}`, `DELETE /v1/leases/{id}` | keeps a lease alive; ends it; JSON documents |
 //! | `GET /v1/watch` | what changes in a `key`, or in a range: `prefix`, `start` and `end`; Server-Sent Events |
 //! | `GET /v1/status`, `/version` | JSON documents |

@@ -44,7 +44,7 @@ async fn a_lease_lives_as_long_as_its_holder_whoever_leads() {
     for node in &cluster.nodes {
         assert!(node.get("worker").await.expect("get").is_some());
     }
-    let ask = v1::TimeToLiveRequest { id: lease.id(), keys: true };
+    let ask = v1::TimeToLiveRequest { id: lease.id(), keys: true, ..Default::default() };
     let time = client.time_to_live(ask).await.expect("it lives");
     assert_eq!((time.ttl_ms, time.kvs[0].key.as_str()), (4000, "worker"));
     // Its holder dies.

@@ -10,9 +10,10 @@ use std::time::Duration;
 use lograft::client::{Client, Options};
 use lograft::proto::v1;
 use rustix::process::{Pid, Signal, kill_process_group};
+use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::support::{Cluster, PATIENCE, program};
+use crate::support::{Cluster, PATIENCE, program, run};
 
 /// How many locks there are, each with holders of its own.
 const LOCKS: usize = 4;
@@ -135,8 +136,13 @@ async fn who_cannot_wait_for_ever_gives_up_and_runs_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let cluster = Cluster::start(1).await;
-    let mut holder =
-        lock(&cluster, &["job", "--", "sh", "-c", "echo it runs; exec sleep 1000"]).spawn().unwrap();
+    // At a terminal, only the command itself is told. Elsewhere, so is what it has started.
+    let script = if std::fs::File::open("/dev/tty").is_ok() {
+        "echo it runs; exec sleep 60"
+    } else {
+        "sleep 0.2; echo it runs; sleep 60; :"
+    };
+    let mut holder = lock(&cluster, &["job", "--", "sh", "-c", script]).spawn().unwrap();
     let mut output = BufReader::new(holder.stdout.take().expect("a pipe"));
     let mut line = String::new();
     output.read_line(&mut line).expect("it runs");
@@ -146,4 +152,39 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     // The other end of the pipe is the command's. This waits until that has ended.
     let ended = tokio::task::spawn_blocking(move || output.read_line(&mut String::new()));
     assert_eq!(timeout(PATIENCE, ended).await.expect("it ends").unwrap().unwrap(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn whoever_keeps_a_lease_alive_hears_of_its_end_although_the_node_hangs() {
+    let cluster = Cluster::start(1).await;
+    let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
+    assert_eq!(run(&["lease", "grant", "3s", "--id=7", &endpoint]).0, 0);
+    let mut keeper = tokio::process::Command::new(program());
+    keeper.args(["lease", "keep-alive", "7", "--command-timeout=1h", &endpoint]).kill_on_drop(true);
+    let mut keeper = keeper.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    keeper.stdout.as_mut().expect("a pipe").read_u8().await.expect("it was kept alive once");
+    cluster.nodes[0].freeze();
+    let ended = timeout(PATIENCE, keeper.wait_with_output()).await.expect("it ends with the lease").unwrap();
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("was not kept alive in time"), "{ended:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_keys_of_a_lease_are_shown() {
+    let cluster = Cluster::start(1).await;
+    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let client = Client::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
+        .expect("an address");
+    let lease = client.lease(PATIENCE).await.expect("granted");
+    for hundred in 0..21 {
+        let set = |at| v1::SetRequest {
+            key: format!("key/{hundred}/{at}"),
+            lease: lease.id(),
+            ..Default::default()
+        };
+        let success = (0..100).map(|at| v1::Op { op: Some(v1::op::Op::Set(set(at))) }).collect();
+        client.txn(v1::TxnRequest { success, ..Default::default() }).await.expect("attached");
+    }
+    let (code, shown, errors) =
+        run(&["lease", "ttl", &lease.id().to_string(), "--keys", "--endpoints", &endpoint]);
+    assert_eq!((code, shown.matches("key/").count()), (0, 2100), "{errors}");
 }

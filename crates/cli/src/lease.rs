@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, say};
-use super::verbs::{INTERRUPTED_WRITE, client, run};
+use super::verbs::{INTERRUPTED_WRITE, client, over, run};
 use super::{output, render};
 use lograft_client::Client;
 use lograft_client::parse_duration;
@@ -115,34 +116,60 @@ pub fn run_verb(args: &LeaseArgs) -> Result<(), Failure> {
         }
         What::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, of.write_out),
         What::Ttl { id, keys, .. } => {
-            let ask = v1::TimeToLiveRequest { id: *id, keys: *keys };
-            let time = run(async { Ok(client.time_to_live(ask).await?) }, "interrupted")?;
+            let time = run(time_to_live(&client, *id, *keys), "interrupted")?;
             output::print_stored(of.write_out, &render::lease::time_to_live(of.write_out, time))
         }
         What::List { .. } => list(&client, of.write_out),
     }
 }
 
+/// The time of a lease, with all pages of its keys if they are wanted.
+async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeToLiveResponse, Failure> {
+    let page = |start_after| client.time_to_live(v1::TimeToLiveRequest { id, keys, start_after });
+    let mut whole = page(Bytes::new()).await?;
+    while let Some(last) = whole.kvs.last().filter(|_| whole.more) {
+        let next = page(Bytes::copy_from_slice(last.raw_key())).await?;
+        if next.kvs.first().is_some_and(|first| first.raw_key() <= last.raw_key()) {
+            say(
+                "the lease has more keys, but the node runs an older version, which tells only the first ones",
+            );
+            break;
+        }
+        whole.kvs.extend(next.kvs);
+        whole.more = next.more;
+    }
+    Ok(whole)
+}
+
 fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<(), Failure> {
     run(
         async {
-            let mut until = Instant::now();
+            let mut until: Option<Instant> = None;
             loop {
                 let sent = Instant::now();
-                let kept = match client.keep_alive(id).await {
-                    // Most of its time is left.
-                    Err(error) if error.may_pass() && sent < until => {
+                let kept = tokio::select! {
+                    biased;
+                    () = over(until.map(|until| until.saturating_duration_since(sent))) => {
+                        let why = format!("lease {id} was not kept alive in time: it may have ended");
+                        return Err(Failure::new(Code::Error, why));
+                    }
+                    kept = client.keep_alive(id) => kept,
+                };
+                let kept = match kept {
+                    Err(error)
+                        if error.may_pass() && until.is_some_and(|until| Instant::now() + RETRY < until) =>
+                    {
                         say(&format!("{error}; trying again"));
                         sleep(RETRY).await;
                         continue;
                     }
                     kept => kept?,
                 };
-                until = sent + Duration::from_millis(kept.ttl_ms);
+                until = Some(sent + Duration::from_millis(kept.ttl_ms));
                 if kept.ttl_ms == 0 {
                     return Err(Failure::new(Code::Error, format!("lease {id} has ended, or never was")));
                 }
-                let pause = Duration::from_millis(kept.ttl_ms / 3);
+                let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
                 output::print(&render::lease::kept(format, kept))?;
                 if once {
                     return Ok(());

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::future::{Future, pending};
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
-use std::process::ExitStatus;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use lograft_client::{Client, Error, Lock};
 use lograft_os::process::{
     end_with_this_thread, has_group, ignores_hangup, kill_group, terminate, terminate_group,
 };
+use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
@@ -34,7 +35,7 @@ Examples:
 
 The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. If the lock is lost,
 because no majority of the cluster was reached for the time to live or because somebody has deleted or set its key, the
-command gets SIGTERM, and SIGKILL after 5 seconds; without a terminal, so does all that it has started. It gets SIGTERM,
+command gets SIGTERM, and SIGKILL after 5 seconds; without a terminal, so does all that it has started. They get SIGTERM,
 too, if `lograft lock` is killed. It may still be late: `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"` refuses that.
 The exit code is that of the command, or 128 and the signal's number.
 
@@ -150,8 +151,14 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
         if is_alone {
             command.process_group(0);
         }
+        let mut sentinel = is_alone.then(Sentinel::start).flatten();
         let ended = match command.spawn() {
-            Ok(child) => run_locked(child, is_alone, &lock, &mut stop).await,
+            Ok(child) => {
+                if let (Some(sentinel), Some(group)) = (&mut sentinel, child.id()) {
+                    sentinel.guard(group).await;
+                }
+                run_locked(child, is_alone, &lock, &mut stop).await
+            }
             Err(error) => Err(Failure::new(Code::InvalidInput, format!("{}: {error}", program.display()))),
         };
         release(lock).await;
@@ -272,15 +279,34 @@ async fn run_locked(
     child.wait().await.map_err(cannot)
 }
 
+/// A process that tells a group to end if this program is killed, which closes its pipe. The kernel tells only the command
+/// itself, and a script does not pass that on. A sentinel that is dropped tells nobody.
+struct Sentinel(Child);
+
+impl Sentinel {
+    /// `None`: there is no shell, and so no script either.
+    fn start() -> Option<Self> {
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", r#"read -r group && { read -r _; kill -TERM "-$group"; }"#]);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        shell.process_group(0).kill_on_drop(true).spawn().ok().map(Self)
+    }
+
+    async fn guard(&mut self, group: u32) {
+        let pipe = self.0.stdin.as_mut().expect("it is piped");
+        // If it is gone, the kernel still tells the command.
+        let _ = pipe.write_all(format!("{group}\n").as_bytes()).await;
+    }
+}
+
 /// Keeps a lock until it is lost or somebody ends the program.
 async fn hold(lock: Lock, stop: &mut Stop) -> Result<(), Failure> {
-    tokio::select! {
+    let held = tokio::select! {
         () = lock.lost() => Err(Failure::new(Code::Error, format!("it is lost: {}", why_lost(&lock)))),
-        () = stop.wait() => {
-            release(lock).await;
-            Ok(())
-        }
-    }
+        () = stop.wait() => Ok(()),
+    };
+    release(lock).await;
+    held
 }
 
 fn why_lost(lock: &Lock) -> &'static str {

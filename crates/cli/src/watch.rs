@@ -30,7 +30,7 @@ stdin, and LOGRAFT_WATCH_EVENT (SET or DELETE), LOGRAFT_WATCH_KEY and LOGRAFT_WA
 The next change waits until it has ended.
 
 If a node is lost, the watch goes on at the next endpoint, and misses nothing. After a long time without any node it
-may leave out changes that did not last. If it cannot tell what was deleted meanwhile, it says so on stderr.";
+may leave out changes that did not last, or what was deleted meanwhile. It says so on stderr.";
 
 #[derive(Debug, Args)]
 pub struct WatchArgs {
@@ -87,7 +87,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
     run(
         async {
             let mut watch = client.watch(request);
-            let mut has_begun = false;
+            let (mut has_begun, mut is_difference) = (false, false);
             let mut reader_gone = pin!(output::reader_gone());
             let patience = args.client.command_timeout.filter(|_| args.once);
             let mut over = pin!(over(patience));
@@ -109,11 +109,10 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
                     }
                     Err(error) => return Err(error.into()),
                 };
-                if response.restart && has_begun {
-                    say(
-                        "the watch was away for too long, or the cluster was restored: what is there now follows, and not what was deleted meanwhile",
-                    );
+                if let Some(gap) = gap(&response, has_begun || !args.initial, is_difference) {
+                    say(gap);
                 }
+                is_difference = response.net;
                 has_begun = true;
                 let is_done = args.once
                     && response.complete_revision > 0
@@ -125,6 +124,19 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
             }
         },
         "",
+    )
+}
+
+/// What a response leaves out that the user would expect. `wants_changes`: and not what is there. `is_difference`: the response
+/// before it was a part of one.
+fn gap(response: &v1::WatchResponse, wants_changes: bool, is_difference: bool) -> Option<&'static str> {
+    if response.restart && wants_changes {
+        return Some(
+            "the watch is too far behind, or the cluster was restored: what is there now follows, and not what was deleted meanwhile",
+        );
+    }
+    (response.net && !response.restart && !is_difference).then_some(
+        "the node no longer has each change: the difference follows, without the changes that did not last",
     )
 }
 
@@ -161,4 +173,20 @@ async fn run_for(program: &OsStr, arguments: &[OsString], event: &v1::Event) -> 
     };
     let (ended, ()) = tokio::join!(child.wait(), value);
     ended.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whoever_wants_each_change_is_told_once_what_is_left_out() {
+        let difference = v1::WatchResponse { net: true, ..Default::default() };
+        let restart = v1::WatchResponse { restart: true, ..difference.clone() };
+        assert!(gap(&restart, true, false).is_some_and(|gap| gap.contains("what was deleted")));
+        assert!(gap(&difference, true, false).is_some_and(|gap| gap.contains("the difference")));
+        assert_eq!(gap(&difference, true, true), None, "its next part");
+        assert_eq!(gap(&restart, false, false), None, "--initial asks for it");
+        assert_eq!(gap(&v1::WatchResponse::default(), true, false), None);
+    }
 }

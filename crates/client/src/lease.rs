@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use prost::Message;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::{Call, decode};
@@ -120,7 +120,7 @@ impl Client {
     pub(super) async fn lease_for(&self, purpose: &str, ttl: Duration) -> Result<Lease, Error> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         // On the connection that will keep it alive: a short lease has no time for another one.
-        let keeper = Self { endpoints: Arc::clone(&self.keepers), ..self.clone() };
+        let keeper = self.keeper();
         let mut sent = Instant::now();
         let id = keeper.grant(v1::GrantRequest { ttl_ms, id: 0, name: name_for(purpose) }).await?.id;
         if sent.elapsed() > ttl / KEEP_ALIVES {
@@ -131,6 +131,11 @@ impl Client {
             }
         }
         Ok(self.keep(keeper, id, sent + ttl))
+    }
+
+    /// The same client on the connections that no unread watch holds up.
+    pub(super) fn keeper(&self) -> Self {
+        Self { endpoints: Arc::clone(&self.keepers), ..self.clone() }
     }
 
     /// Keeps a lease alive that can be relied on until then.
@@ -188,6 +193,11 @@ impl Lease {
 
     pub(super) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Ends the task that keeps it alive.
+    pub(super) fn keep_alives(&self) -> AbortHandle {
+        self.keeper.0.abort_handle()
     }
 
     /// Until when it can be relied on, unless it is kept alive again before.

@@ -157,7 +157,7 @@ pub type Answers<A> = Vec<(String, Result<A, Error>)>;
 #[derive(Clone, Debug)]
 pub struct Client {
     endpoints: Arc<[Endpoint]>,
-    /// The same ones, with connections for keep-alives alone: a watch that nobody reads must not hold them up.
+    /// The same ones, with connections for what holders rely on: a watch that nobody reads must not hold that up.
     keepers: Arc<[Endpoint]>,
     command_timeout: Duration,
     request_ids: bool,

@@ -88,12 +88,14 @@ impl Client {
             }
         };
         let (tell, is_deleted) = watch::channel(false);
-        let (client, its_key, id) = (self.clone(), key.clone(), lease.id());
+        let (client, its_key, id) = (self.keeper(), key.clone(), lease.id());
+        let keep_alives = lease.keep_alives();
         let watching = Keeper(tokio::spawn(async move {
             client.wait_until_taken(&its_key, revision, id, ttl).await;
+            keep_alives.abort();
+            // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
+            tokio::spawn(async move { drop(client.revoke(id).await) });
             tell.send_replace(true);
-            // If that fails, it ends by itself: nobody keeps it alive for long.
-            let _ = client.revoke(id).await;
         }));
         Ok(Lock { lease, name: name.to_owned(), key, revision, ttl, is_deleted, watching })
     }

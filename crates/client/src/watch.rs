@@ -59,7 +59,9 @@ impl Watch {
                     go_on(&mut self.request, &response);
                     return Ok(response);
                 }
-                Err(_) | Ok(Ok(None)) => {}
+                // The connection may be dead, or full of what other watches have not read.
+                Err(_) => self.client.endpoints[at].forget().await,
+                Ok(Ok(None)) => {}
                 Ok(Err(status)) => {
                     if let Some(error) = Error::of_watch(&status) {
                         return Err(error);

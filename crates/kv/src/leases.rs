@@ -143,8 +143,18 @@ impl Leases {
 
     /// The keys that are attached to a lease, in order.
     pub(super) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
-        let from = id.get().to_be_bytes();
-        let keys = self.attached.range_from(Bound::Included(&from)).map(|(place, ())| place);
+        self.keys_after(id, b"")
+    }
+
+    /// Those of them that sort after a key.
+    pub(super) fn keys_after<'a>(
+        &'a self,
+        id: LeaseId,
+        key: &[u8],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        let from = place(id, key);
+        let from = if key.is_empty() { Bound::Included(&*from) } else { Bound::Excluded(&*from) };
+        let keys = self.attached.range_from(from).map(|(place, ())| place);
         keys.take_while(move |place| first_number(place) == id.get()).map(|place| &place[size_of::<u64>()..])
     }
 

@@ -515,6 +515,11 @@ impl Store {
         self.beside.leases.keys(id)
     }
 
+    /// Those of them that sort after a key.
+    pub fn attached_keys_after(&self, id: LeaseId, key: &[u8]) -> impl Iterator<Item = &[u8]> {
+        self.beside.leases.keys_after(id, key)
+    }
+
     /// How many keys are attached to a lease.
     pub fn count_attached(&self, id: LeaseId) -> usize {
         self.beside.leases.count_keys(id)

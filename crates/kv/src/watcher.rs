@@ -123,7 +123,7 @@ impl Watcher {
             && let Some(next) = rest.peek()
             && let Some(found) = window.within(next, &self.range)
         {
-            size_bytes += found.iter().map(|change| change.size_bytes()).sum::<usize>();
+            size_bytes += found.iter().map(|change| change.encoded_bytes()).sum::<usize>();
             changes.extend_from_slice(found);
             (told, revisions) = (next.revision, revisions + 1);
             rest.next();
@@ -165,7 +165,7 @@ impl Watcher {
             while size_bytes < max_bytes
                 && let Some(change) = difference.next()
             {
-                size_bytes += change.size_bytes();
+                size_bytes += change.encoded_bytes();
                 changes.push(Arc::new(change));
             }
             if let Some(next) = difference.peek() {

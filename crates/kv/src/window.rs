@@ -52,7 +52,7 @@ impl Change {
     }
 
     /// At least the bytes of its encoded form, with what the key held before.
-    fn encoded_bytes(&self) -> usize {
+    pub fn encoded_bytes(&self) -> usize {
         const NUMBERS: usize = 64;
         NUMBERS + self.key.len() + self.size_bytes()
     }

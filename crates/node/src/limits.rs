@@ -24,7 +24,7 @@ pub struct Limits {
     pub request_timeout_ms: u64,
     /// The longest time to live of a lease. Milliseconds.
     pub max_lease_ttl_ms: u64,
-    /// The size at which segments of the log stop doubling. A power of two. The log needs room for three segments.
+    /// The size at which segments of the log stop doubling. A power of two. On a small disk they stop sooner.
     pub max_segment_bytes: u64,
 
     /// The fewest entries between two database files, unless the log has grown a lot. At least 1.

@@ -355,7 +355,10 @@ async fn pitfall_127_a_lease_is_there_only_for_its_owner_and_for_operators() {
     assert_eq!(named("eyes").scope(seen()).await, []);
     let tries = async |id| {
         let kept = api.keep_alive(v1::KeepAliveRequest { id }, None).await.map(|kept| kept.ttl_ms);
-        let read = api.time_to_live(v1::TimeToLiveRequest { id, keys: true }, None).await.map(|_| ());
+        let read = api
+            .time_to_live(v1::TimeToLiveRequest { id, keys: true, ..Default::default() }, None)
+            .await
+            .map(|_| ());
         let txn = v1::TxnRequest { if_lease: Some(id), ..Default::default() };
         let fenced = api.txn(txn, None).await.map(|_| ());
         let ended = api.revoke(v1::RevokeRequest { id }, None).await.map(|_| ());

@@ -42,7 +42,12 @@ async fn an_id_is_given_once_and_a_lease_that_has_ended_is_unknown() {
     assert_eq!(api.revoke(v1::RevokeRequest { id: 7 }, None).await.unwrap().deleted, 0);
     let gone = "there is no lease 7: it has ended, or was never granted";
     assert_eq!(message(api.revoke(v1::RevokeRequest { id: 7 }, None).await), format!("not applied: {gone}"));
-    assert_eq!(message(api.time_to_live(v1::TimeToLiveRequest { id: 7, keys: true }, None).await), gone);
+    assert_eq!(
+        message(
+            api.time_to_live(v1::TimeToLiveRequest { id: 7, keys: true, ..Default::default() }, None).await
+        ),
+        gone
+    );
     assert_eq!(api.keep_alive(v1::KeepAliveRequest { id: 7 }, None).await.unwrap().ttl_ms, 0);
     let random = api.grant(v1::GrantRequest { ttl_ms: 1, ..Default::default() }, None).await.unwrap().id;
     assert!((1..=i64::MAX as u64).contains(&random));
@@ -56,7 +61,10 @@ async fn the_keys_of_a_lease_are_listed_and_go_with_it() {
             v1::SetRequest { key: key.to_owned(), lease: 7, if_mod_revision: Some(0), ..Default::default() };
         api.set(set, None).await.unwrap();
     }
-    let time = api.time_to_live(v1::TimeToLiveRequest { id: 7, keys: true }, None).await.unwrap();
+    let time = api
+        .time_to_live(v1::TimeToLiveRequest { id: 7, keys: true, ..Default::default() }, None)
+        .await
+        .unwrap();
     let keys: Vec<_> = time.kvs.iter().map(|kv| (kv.key.as_str(), kv.lease)).collect();
     assert_eq!((keys, time.ttl_ms), (vec![("a", 7), ("b", 7)], 10_000));
     assert_eq!(api.revoke(v1::RevokeRequest { id: 7 }, None).await.unwrap().deleted, 2);

@@ -284,3 +284,34 @@ async fn a_watch_that_contradicts_itself_is_refused() {
     assert!(refused.message.starts_with("this node serves 10000 watches already"), "{}", refused.message);
     drop(watches);
 }
+
+#[tokio::test]
+async fn many_watches_with_much_to_tell_hold_up_no_write() {
+    let (api, _script) = api();
+    for number in 0..1000 {
+        set(&api, &number.to_string(), "").await;
+    }
+    let mut watches = Vec::new();
+    for _ in 0..200 {
+        watches.push(api.watch(from(2)).await.unwrap());
+    }
+    let begin = |mut watch: Watch| tokio::spawn(async move { watch.next().await.unwrap().cost_bytes() });
+    let responses: Vec<_> = watches.into_iter().map(begin).collect();
+    set(&api, "another", "client").await;
+    let before = responses.iter().filter(|response| response.is_finished()).count();
+    assert!(before < 20, "the write has waited for {before} responses");
+    for response in responses {
+        assert!(response.await.unwrap() < RESPONSE_BYTES + 100, "short keys count with their numbers");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_that_nobody_reads_holds_up_no_other_of_its_tenant() {
+    let (api, _script) = api();
+    set(&api, "a", "1").await;
+    let (mut unread, mut read) = (api.watch(from(2)).await.unwrap(), api.watch(from(2)).await.unwrap());
+    unread.subscription.queue.spend(MIB);
+    let mut in_line = Box::pin(unread.next());
+    assert!(futures_util::FutureExt::now_or_never(in_line.as_mut()).is_none());
+    assert_eq!(told(&next(&mut read).await), ["a=2"]);
+}

@@ -10,6 +10,8 @@ use crate::proto::v1;
 use crate::scripted_node::Port;
 use lograft_node::limits::Limits;
 
+const PATIENCE: Duration = Duration::from_secs(10);
+
 #[tokio::test]
 async fn who_is_in_line_for_a_lock_gets_it_in_turn() {
     let port = Port::open(Limits::default()).await;
@@ -60,11 +62,33 @@ async fn pitfall_124_who_has_no_key_has_no_lock_and_no_place_in_line() {
     delete(&first).await;
     first.lost().await;
     assert!(!first.is_held());
+    let lease = first.lease().id();
+    drop(first);
     assert!(third.await.unwrap().unwrap().is_held());
     // Its late writes are refused from then on.
-    while client.keep_alive(first.lease().id()).await.unwrap().ttl_ms > 0 {
-        tokio::task::yield_now().await;
+    let ended = async { while client.keep_alive(lease).await.unwrap().ttl_ms > 0 {} };
+    timeout(PATIENCE, ended).await.expect("its lease is revoked");
+}
+
+#[tokio::test]
+async fn watches_that_nobody_reads_silence_neither_a_lock_nor_another_watch() {
+    let port = Port::open(Limits::default()).await;
+    let [holder, other] = [(); 2].map(|()| client(&[port.address.to_string()]));
+    let lock = holder.lock("jobs", Duration::from_secs(600)).await.unwrap();
+    let watch = async |prefix: &str| {
+        let mut watch = holder.watch(v1::WatchRequest { prefix: prefix.to_owned(), ..Default::default() });
+        watch.next().await.unwrap();
+        watch
+    };
+    let mut read = watch("jobs/").await.with_silence(Duration::from_millis(200));
+    let _unread = futures_util::future::join_all((0..8).map(|_| watch("large/"))).await;
+    for number in 0..40 {
+        let (key, value) = (format!("large/{number}"), "x".repeat(200 << 10));
+        other.set(v1::SetRequest { key, value, ..Default::default() }).await.unwrap();
     }
+    other.delete(v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() }).await.unwrap();
+    timeout(PATIENCE, lock.lost()).await.expect("its holder hears of it");
+    assert_eq!(timeout(PATIENCE, read.next()).await.expect("so does the watch").unwrap().events.len(), 1);
 }
 
 #[tokio::test]
@@ -159,7 +183,6 @@ async fn pitfall_57_nobody_gets_a_lock_whose_lease_is_lost() {
 
 #[tokio::test]
 async fn who_waits_for_a_lock_or_holds_it_needs_no_watch_that_speaks() {
-    const PATIENCE: Duration = Duration::from_secs(10);
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_millis(500);

@@ -535,3 +535,16 @@ fn readers_beside_the_writer_see_whole_entries_or_are_told_why_not() {
         assert!(reading.join().unwrap() > 0);
     });
 }
+
+#[test]
+fn segments_stop_growing_on_a_small_disk() {
+    for (free_bytes, segment_bytes) in
+        [(100_000, SMALL.min_segment_bytes), (1 << 20, SMALL.max_segment_bytes)]
+    {
+        let os = MemOs::new();
+        os.set_free_bytes(free_bytes);
+        let (mut log, _) = open(&os);
+        log.prepare_next().unwrap();
+        assert_eq!(log.segment_bytes(), segment_bytes, "with {free_bytes} bytes free");
+    }
+}
