@@ -43,6 +43,7 @@ use tonic::Status;
 use tracing::warn;
 
 use crate::api::ApiError;
+use crate::grpc::PartialMessage;
 use crate::log_limit::RateLimitedLog;
 use crate::tenants::{Pool, Share, Tenant};
 use lograft_client::wording;
@@ -112,6 +113,7 @@ pub(crate) struct RequestBudget {
     lists: Arc<Pool>,
     streams: Arc<Pool>,
     max_pending_bytes: usize,
+    max_request_bytes: usize,
     /// The most that one connection may have in the sending budget.
     share_bytes: usize,
     /// A connection that lets requests wait here leaves this much of the receiving budget to others: three quarters.
@@ -186,6 +188,7 @@ impl RequestBudget {
             spare_bytes: receiving_bytes / 4 * 3,
             share_bytes: (sending_bytes / CONNECTION_SHARE).max(response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
+            max_request_bytes: limits.max_request_bytes,
             noise: Arc::default(),
         }
     }
@@ -492,6 +495,8 @@ pub(crate) struct Receiving<B> {
     exchange: Arc<Exchange>,
     received_bytes: usize,
     held: Option<Share>,
+    /// `None`: it is no call of gRPC, or a stream.
+    partial: Option<PartialMessage>,
     /// How long it may take; `None` for a stream, which has no limit on time or size.
     patience: Option<Duration>,
     /// Starts when the server first waits for the body.
@@ -499,8 +504,10 @@ pub(crate) struct Receiving<B> {
 }
 
 impl<B> Receiving<B> {
-    pub(crate) fn new(body: B, exchange: Arc<Exchange>, patience: Option<Duration>) -> Self {
-        Self { body, exchange, received_bytes: 0, held: None, patience, deadline: None }
+    pub(crate) fn new(body: B, exchange: Arc<Exchange>, patience: Option<Duration>, is_grpc: bool) -> Self {
+        let max_bytes = exchange.connection.memory.max_request_bytes;
+        let partial = (is_grpc && patience.is_some()).then(|| PartialMessage::new(max_bytes));
+        Self { body, exchange, received_bytes: 0, held: None, partial, patience, deadline: None }
     }
 
     fn hold(&mut self, bytes: usize) -> Result<(), BoxError> {
@@ -537,10 +544,17 @@ where
                         self.hold(data.len())?;
                     }
                 }
-                Poll::Ready(Some(Ok(frame)))
+                Poll::Ready(Some(Ok(match &mut self.partial {
+                    Some(partial) => frame.map_data(|data| partial.add(data)),
+                    None => frame,
+                })))
             }
             Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(error.into()))),
-            Poll::Ready(None) => Poll::Ready(None),
+            Poll::Ready(None) => {
+                // The library says what is wrong with it.
+                let rest = self.partial.as_mut().map(PartialMessage::take).filter(|rest| !rest.is_empty());
+                Poll::Ready(rest.map(|rest| Ok(Frame::data(rest))))
+            }
             Poll::Pending => {
                 let Some(patience) = self.patience else { return Poll::Pending };
                 let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(patience)));
@@ -555,7 +569,7 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.body.is_end_stream() && self.partial.as_ref().is_none_or(PartialMessage::is_empty)
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -57,6 +57,11 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
     }
 }
 
+/// Whether a tenant may have `own` of something of this size, if all together then have `total`.
+pub(crate) fn is_fair(size: usize, total: usize, own: usize) -> bool {
+    size.checked_sub(total).is_some_and(|left| own == 1 || own <= FACTOR * left)
+}
+
 /// Places, bytes, or whatever else there is only so much of.
 #[derive(Debug)]
 pub(crate) struct Pool {
@@ -218,8 +223,7 @@ impl Taken {
     /// Whether a tenant may take this much of a pool of this size.
     fn has_room(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let own = self.by_tenant.get(&tenant).map_or(amount, |own| own + amount);
-        let may_have = |left| own == 1 || own <= FACTOR * left;
-        size.checked_sub(self.total + amount).is_some_and(may_have)
+        is_fair(size, self.total + amount, own)
     }
 
     /// Takes this much, unless the tenant has enough or nothing is left.

@@ -181,7 +181,7 @@ def killed_leader_is_seen(page, cluster):
 
 def rights_hold_on_the_page(page, cluster):
     cluster.run("role", "set", "root", "--read", "", "--write", "", "--operator")
-    cluster.run("role", "set", "viewer", "--read", "app/", "--observer")
+    cluster.run("role", "set", "viewer", "--read", "app/", "--observer", "--max-leases", "7")
     cluster.run("user", "set", "ann", "root")
     cluster.run("user", "set", "bob", "viewer")
     ann, bob = (cluster.run("token", "new", name).strip().splitlines()[-1].split()[-1] for name in ("ann", "bob"))
@@ -191,6 +191,7 @@ def rights_hold_on_the_page(page, cluster):
     page.write("#token", bob)
     page.press("#login button")
     page.says("#summary", "3 of 3 nodes answer")
+    page.says("#quota-list", "viewer: 0 of 7 leases")
     page.write("#key", "app/colour")
     page.write("#value", "grey")
     page.press("#save")

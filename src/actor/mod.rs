@@ -540,7 +540,7 @@ impl Actor {
         }
         if let Some(id) = effects.load_database {
             let databases = self.databases.clone();
-            self.chore(move || Some(Event::DatabaseLoaded { id, store: databases.load(id) }));
+            self.chore(move || Some(Event::DatabaseLoaded { id, store: databases.load(id).map(Box::new) }));
         }
         if let Some(indexes) = effects.kept_files {
             let databases = self.databases.clone();

@@ -115,6 +115,17 @@ pub(crate) fn tenant(guard: Option<&Access>) -> Tenant {
     user.or_else(|| request_budget::from().map(Tenant::at)).unwrap_or_default()
 }
 
+/// The caller's name, if this state checks rights and knows such a user.
+pub(super) fn known_user(store: &Store) -> Option<String> {
+    Some(Caller::current()?.user(store.guard()?).ok()?.to_owned())
+}
+
+/// Whether a lease is there for the caller.
+pub(super) fn has_lease(store: &Store, lease: LeaseId) -> bool {
+    let user = known_user(store);
+    user.is_some() == store.guard().is_some() && store.lease_for(user.as_deref(), lease).is_some()
+}
+
 /// How long a node that has just started waits for a majority before it goes by the rights that it knows.
 ///
 /// 3 s: longer than an election.
@@ -523,6 +534,7 @@ impl Api {
             let user = caller.user(access)?;
             // Judged by the newest rules, also during an upgrade.
             let lacks = access.lacks_for(user, &command, level::RIGHTS);
+            let lacks = lacks.or_else(|| access.lacks_any_write(user, &command));
             lacks.map_or_else(|| Ok(caller.signer(user, access)), |right| Err(Denial::Forbidden(right)))
         };
         let mut judged = signer(&access);

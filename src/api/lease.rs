@@ -6,17 +6,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use lograft_client::MAX_LEASE_NAME_BYTES;
 use lograft_kv::{Command, Effect, Label, Lease, Store, Versioned, owner_id};
-use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, ResponseBody};
+use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 use tokio::time::Instant;
 
-use super::caller::now_s;
+use super::caller::{has_lease, known_user, now_s};
 use super::check::Invalid;
 use super::convert::header;
 use super::keys::with_key;
 use super::offload::{KEY_BYTES, offload};
 use super::{Api, ApiError, work};
 use crate::proto::v1;
+use crate::tenants::{Pool, is_fair};
 
 /// The most leases, or attached keys, in one response.
 const MAX_LISTED: usize = 1000;
@@ -43,6 +44,7 @@ impl Api {
         }
         // Positive as a signed number, for clients that know no other.
         let id = if id == 0 { rand::random_range(1..=i64::MAX as u64) } else { id };
+        self.check_lease_share(LeaseId::new(id), timeout).await?;
         let grant = |label| Command::Grant { lease: LeaseId::new(id), ttl_ms, label };
         let mut granted = self.change_lease(grant(Some(Label { name, since_s: now_s() })), timeout).await;
         if granted.as_ref().is_err_and(|error| error.needs_upgrade) {
@@ -53,6 +55,25 @@ impl Api {
             (of, Effect::Granted { .. }) => Ok(v1::GrantResponse { header: Some(header(of)), id, ttl_ms }),
             _ => Err(ApiError::misfit()),
         }
+    }
+
+    /// Checks that the caller leaves enough leases for others, as far as this node knows. Those that are being granted may
+    /// come on top of that.
+    async fn check_lease_share(&self, lease: LeaseId, timeout: Option<Duration>) -> Result<(), RequestError> {
+        let view = ClientRequest::View { consistency: Consistency::Serializable };
+        // If this node has no state now, the leader may.
+        let Ok(ResponseBody::Viewed(store)) =
+            self.handle.request(view, timeout).await.map(|answer| answer.body)
+        else {
+            return Ok(());
+        };
+        let (limit, all) = (self.limits().max_leases, store.lease_count());
+        let own = known_user(&store).map_or(all, |user| store.lease_count_of(&user));
+        // A grant that comes again must hear that the lease exists.
+        if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
+            return Ok(());
+        }
+        Err(RequestError::Overloaded { what: "the number of leases of a user", limit })
     }
 
     /// Ends a lease.
@@ -66,7 +87,9 @@ impl Api {
     ) -> Result<v1::RevokeResponse, ApiError> {
         let lease = lease_id(revoke.id)?;
         let until = self.deadline(timeout);
-        let work = self.admit_work(|store| store.count_attached(lease), until).await?;
+        // Whoever does not have the lease is refused later, and costs nothing here.
+        let count = |store: &Store| if has_lease(store, lease) { store.count_attached(lease) } else { 0 };
+        let work = self.admit_work(count, until).await?;
         let timeout = Some(until.saturating_duration_since(Instant::now()));
         let command = Command::Revoke { lease, granted: None };
         match work::after(work, self.change_lease(command, timeout).await)? {

@@ -352,9 +352,9 @@ impl Api {
     ) -> Result<(Header, Effect), ApiError> {
         let until = self.deadline(timeout);
         if txn.is_write() {
-            // What users share comes first: whoever waits for it holds nothing else.
-            let work = self.admit(&txn, until).await?;
+            // The room comes first: a client that reads nothing may wait long for it, and others wait for the work.
             self.room_for(txn.max_returned_bytes(self.limits().max_value_bytes), until).await?;
+            let work = self.admit(&txn, until).await?;
             let timeout = Some(until.saturating_duration_since(Instant::now()));
             let request = ClientRequest::Write(keys::marked(Command::Txn(txn), once));
             let answer = work::after(work, self.write(request, timeout).await)?;

@@ -25,6 +25,11 @@ const WORK_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
 /// 1,500: a page of a List, and all else that a transaction may do.
 const LITTLE_WORK: usize = 1500;
 
+/// A transaction counts as at least the most that it may be, divided by this: its ranges may fill while it waits.
+///
+/// 32: a user has 64 transactions over ranges under way at a time.
+const UNSEEN_SHARE: usize = 32;
+
 /// The pause before the nodes are asked again whether the work is done.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -48,9 +53,14 @@ impl Api {
         if txn.most_work() <= LITTLE_WORK {
             return Ok(None);
         }
+        let least = txn.most_work().min(MAX_TOUCHED_KEYS) / UNSEEN_SHARE;
         // Whoever lacks the right is refused later, and costs nothing here.
         let count = |store: &Store| {
-            if self.denial(store, txn).is_some() { 0 } else { store.touches_by(txn, MAX_TOUCHED_KEYS).max(1) }
+            if self.denial(store, txn).is_some() {
+                0
+            } else {
+                store.touches_by(txn, MAX_TOUCHED_KEYS).max(least)
+            }
         };
         self.admit_work(count, until).await
     }
@@ -125,10 +135,11 @@ async fn may_lie_ahead(handle: &NodeHandle) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use lograft_kv::{KeyRange, Op};
     use lograft_node::Limits;
 
     use super::*;
-    use crate::scripted_node::node;
+    use crate::scripted_node::{api, node};
     use crate::tenants::Tenant;
 
     #[tokio::test]
@@ -148,5 +159,18 @@ mod tests {
         while pool.taken_by(somebody) > 0 {
             tokio::task::yield_now().await;
         }
+    }
+
+    #[tokio::test]
+    async fn a_range_counts_although_it_is_still_empty() {
+        let (api, _script) = api(Limits::default());
+        let delete = Op::DeleteRange { range: KeyRange::default(), prev_kv: false };
+        let txn = Txn { success: vec![delete], ..Txn::default() };
+        let mut admitted = Vec::new();
+        while let Ok(work) = api.admit(&txn, Instant::now()).await {
+            admitted.push(work);
+            assert!(admitted.len() <= 64);
+        }
+        assert_eq!(admitted.len(), 64);
     }
 }

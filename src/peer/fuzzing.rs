@@ -35,6 +35,7 @@ const LIMITS: Limits = Limits {
     max_segment_bytes: 1 << 20,
     snapshot_count: 8,
     long_entry_keys: 4,
+    max_leases: 200_000,
     min_snapshot_bytes: 1024,
     max_log_growth_bytes: 4096,
     promote_after_ms: 100,

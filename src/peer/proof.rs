@@ -104,12 +104,15 @@ pub(super) struct Proof {
     registry: Option<Arc<Registry>>,
     /// The last sender whose name was checked.
     checked: Option<NodeId>,
+    /// The members when an unknown sender was last believed. No removal will ever name its id, so it is asked for its proof
+    /// again whenever they change.
+    believed_among: Option<Vec<Member>>,
 }
 
 impl Proof {
     pub(super) fn of<T>(request: &Request<T>, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
         let certificate = request.extensions().get().cloned();
-        Self { certificate, actor: actor.clone(), registry, checked: None }
+        Self { certificate, actor: actor.clone(), registry, checked: None, believed_among: None }
     }
 
     /// Whether the sender has shown a certificate.
@@ -125,12 +128,17 @@ impl Proof {
         let Some(certificate) = self.certificate.clone().filter(|_| self.checked != Some(from)) else {
             return Ok(());
         };
-        match self.actor.name_of(from).await {
-            Some(name) => self.check_name(&name)?,
-            None if self.is_of_somebody(&certificate).await => {}
-            None => return Err(self.refusal_of_unknown()),
+        let members = self.actor.members().await;
+        if let Some(member) = members.iter().find(|member| member.id == from) {
+            self.check_name(&member.name)?;
+            self.checked = Some(from);
+        } else if self.believed_among.as_ref() != Some(&members) {
+            let was_removed = self.believed_among.as_ref().is_some_and(|before| self.names_one_of(before));
+            if !self.names_one_of(&members) && (was_removed || !self.is_of_somebody(&certificate).await) {
+                return Err(self.refusal_of_unknown());
+            }
+            self.believed_among = Some(members);
         }
-        self.checked = Some(from);
         Ok(())
     }
 
@@ -145,13 +153,14 @@ impl Proof {
         self.check(from).await
     }
 
-    /// Whether the certificate is of a member that this node may not know yet.
+    /// Whether the certificate is of one of these members.
+    fn names_one_of(&self, members: &[Member]) -> bool {
+        members.iter().any(|member| self.may_be(&member.name, self.actor.identity().cluster))
+    }
+
+    /// Whether the certificate is of a member that this node does not know yet.
     async fn is_of_somebody(&self, certificate: &Certificate) -> bool {
         let cluster = self.actor.identity().cluster;
-        let known = self.actor.members().await;
-        if known.iter().any(|member| certificate.is_of(&member.name, Some(cluster))) {
-            return true;
-        }
         let told = match &self.registry {
             Some(registry) => registry.has(&self.actor, certificate).await,
             None => None,
@@ -205,7 +214,7 @@ mod tests {
         let certificate = Some(Arc::new(Certificate::read(certificate.der()).unwrap()));
         let actor = PeerHandle::new(IDENTITY, INCARNATION).0;
         actor.knows(Vec::new());
-        Proof { certificate, actor, registry: None, checked: None }
+        Proof { certificate, actor, registry: None, checked: None, believed_among: None }
     }
 
     fn dns(name: &str) -> SanType {
@@ -297,5 +306,14 @@ mod tests {
         let asked = [voter, other, learner, second];
         assert!(!is_majority(own, &asked, &[(learner, known.clone()), (second, known.clone())]));
         assert!(is_majority(own, &asked, &[(voter, known)]));
+    }
+
+    #[tokio::test]
+    async fn a_removed_member_keeps_no_stream_that_it_opened_under_another_id() {
+        let mut proof = proof(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
+        proof.actor.knows(vec![Member { id: NodeId::new(2), name: "n2".to_owned(), peer_urls: Vec::new() }]);
+        assert!(proof.check(NodeId::new(77)).await.is_ok(), "n2 may have been replaced");
+        proof.actor.knows(Vec::new());
+        assert!(proof.check(NodeId::new(77)).await.is_err());
     }
 }

@@ -368,7 +368,8 @@ impl Bounded {
         let trace = self.port.metrics.as_ref().and_then(|metrics| metrics.trace(&request));
         let asked =
             self.port.audit.as_ref().map(|_| format!("{} {}", request.method(), request.uri().path()));
-        let mut request = request.map(|body| Receiving::new(body, Arc::clone(&exchange), patience));
+        let is_grpc = grpc::is_grpc(&request);
+        let mut request = request.map(|body| Receiving::new(body, Arc::clone(&exchange), patience, is_grpc));
         let caller = Caller::of(request.headers(), self.other.certificate.as_deref(), self.other.is_private);
         if let (Some(certificate), Audience::Peers) = (&self.other.certificate, self.port.audience) {
             request.extensions_mut().insert(Arc::clone(certificate));

@@ -54,8 +54,8 @@ use crate::tls::Tls;
 
 /// How long a stream of reflection may take. Tools keep one open while they work.
 const REFLECTION: Duration = Duration::from_secs(300);
-/// The largest request for reflection: a name or two.
-const MAX_REFLECTION_BYTES: usize = 16 << 10;
+/// The largest request for reflection or health: a name or two.
+const MAX_NAME_REQUEST_BYTES: usize = 16 << 10;
 /// How long the accept loop pauses when the system has no file descriptor left, unless a connection ends first.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -72,8 +72,8 @@ const PEER_STREAMS: [&str; 3] =
 /// The stream of a client that keeps leases alive.
 const KEEP_ALIVE: &str = "/lograft.v1.Lease/KeepAlive";
 
-/// The largest request to the service `Lease`: a name and a few numbers. Many clients may have one open for ever.
-const MAX_LEASE_BYTES: usize = 4 << 10;
+/// The largest request to the service `Lease`: a name and a few numbers, beside a key. Many clients may have one open for ever.
+const MAX_LEASE_BYTES: usize = 1 << 10;
 
 /// A gRPC service that a port can offer.
 pub(crate) trait GrpcService:
@@ -101,13 +101,14 @@ pub(crate) fn client_router(api: Api) -> Router {
     let limit = api.limits().max_request_bytes;
     let kv = KvServer::new(KvService(api.clone())).max_decoding_message_size(limit);
     let cluster = ClusterServer::new(ClusterService(api.clone())).max_decoding_message_size(limit);
-    let lease = LeaseServer::new(LeaseService(api.clone())).max_decoding_message_size(MAX_LEASE_BYTES);
+    let lease = LeaseServer::new(LeaseService(api.clone()))
+        .max_decoding_message_size(MAX_LEASE_BYTES + api.limits().max_key_bytes);
     let auth = AuthServer::new(AuthService(api.clone())).max_decoding_message_size(limit);
     let routes = Routes::new(Reworded(kv))
         .add_service(Reworded(auth))
         .add_service(Reworded(lease))
         .add_service(Reworded(cluster))
-        .add_service(Reworded(HealthServer::new(HealthService::of_clients(api.handle().clone()))));
+        .add_service(health(HealthService::of_clients(api.handle().clone())));
     let routes = with_reflection(
         routes,
         &["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"],
@@ -164,8 +165,7 @@ pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Router {
 
 /// The peer port: `raft` (the service `lograft.v1.Raft`), health and reflection.
 pub(crate) fn peer_router(handle: NodeHandle, raft: impl GrpcService<Future: Unpin>) -> Router {
-    let health = HealthServer::new(HealthService::of_peers(handle));
-    let routes = Routes::new(Reworded(raft)).add_service(Reworded(health));
+    let routes = Routes::new(Reworded(raft)).add_service(health(HealthService::of_peers(handle)));
     with_reflection(routes, &["lograft.v1.Raft"]).into_axum_router().fallback(for_clients).with_state(())
 }
 
@@ -176,6 +176,10 @@ async fn for_clients(request: Request<axum::body::Body>) -> axum::response::Resp
         return tonic::Status::unimplemented(message).into_http();
     }
     (StatusCode::NOT_FOUND, message + "\n").into_response()
+}
+
+fn health(service: HealthService) -> Reworded<HealthServer<HealthService>> {
+    Reworded(HealthServer::new(service).max_decoding_message_size(MAX_NAME_REQUEST_BYTES))
 }
 
 /// Adds reflection for `services`, health and itself, both in v1 and in the v1alpha that older tools use.
@@ -198,8 +202,9 @@ fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
         services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let compiled = "the descriptors were compiled into the program";
-    let v1 = builder().build_v1().expect(compiled).max_decoding_message_size(MAX_REFLECTION_BYTES);
-    let v1alpha = builder().build_v1alpha().expect(compiled).max_decoding_message_size(MAX_REFLECTION_BYTES);
+    let v1 = builder().build_v1().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
+    let v1alpha =
+        builder().build_v1alpha().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
     routes.add_service(Reworded(v1)).add_service(Reworded(v1alpha))
 }
 

@@ -184,6 +184,8 @@ async fn a_quota_holds_also_after_a_backup_and_a_restart() {
     assert!(refused.0 != 0 && refused.2.contains("the role app has a quota of 1 keys"), "{refused:?}");
     let roles = ran(&[&["role", "list"][..], &by_admin].concat());
     assert!(roles.1.contains("1 of 1 keys"), "{roles:?}");
+    let users = ran(&[&["user", "list"][..], &by_admin].concat());
+    assert!(users.1.contains("app: 1 of 1 keys"), "{users:?}");
     let backup = node.data_dir.with_extension("db");
     let backup = backup.to_str().expect("text");
     let taken = ran(&[&["backup", backup][..], &by_admin].concat());

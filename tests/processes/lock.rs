@@ -138,9 +138,9 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     let cluster = Cluster::start(1).await;
     // At a terminal, only the command itself is told. Elsewhere, so is what it has started.
     let script = if std::fs::File::open("/dev/tty").is_ok() {
-        "echo it runs; exec sleep 60"
+        "echo it runs; exec sleep 300"
     } else {
-        "sleep 0.2; echo it runs; sleep 60; :"
+        "sleep 0.2; echo it runs; sleep 300; :"
     };
     let mut holder = lock(&cluster, &["job", "--", "sh", "-c", script]).spawn().unwrap();
     let mut output = BufReader::new(holder.stdout.take().expect("a pipe"));

@@ -137,6 +137,9 @@ enum UserVerb {
         #[command(flatten)]
         client: ClientArgs,
     },
+    /// Print the users, their roles, and how much of their quotas is used
+    #[command(visible_alias = "ls")]
+    List(Plain),
     /// Remove a user with their tokens
     #[command(visible_alias = "rm")]
     Remove(Named),
@@ -253,6 +256,9 @@ pub fn user(args: &UserArgs) -> Result<(), Failure> {
         UserVerb::Set { name, roles, client } => {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
+        }
+        UserVerb::List(args) => {
+            output::print(&render::auth::users(args.client.write_out, show(&args.client)?))
         }
         UserVerb::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }

@@ -301,12 +301,18 @@ impl Sentinel {
 
 /// Keeps a lock until it is lost or somebody ends the program.
 async fn hold(lock: Lock, stop: &mut Stop) -> Result<(), Failure> {
-    let held = tokio::select! {
-        () = lock.lost() => Err(Failure::new(Code::Error, format!("it is lost: {}", why_lost(&lock)))),
-        () = stop.wait() => Ok(()),
-    };
-    release(lock).await;
-    held
+    tokio::select! {
+        () = lock.lost() => {
+            let why = format!("it is lost: {}", why_lost(&lock));
+            // The next one may lead already, and only the end of this program says that this one does not.
+            let _ = timeout(LAST_REQUEST, release(lock)).await;
+            Err(Failure::new(Code::Error, why))
+        }
+        () = stop.wait() => {
+            release(lock).await;
+            Ok(())
+        }
+    }
 }
 
 fn why_lost(lock: &Lock) -> &'static str {

@@ -207,6 +207,14 @@ impl Access {
         (!self.has(user, &right)).then_some(right)
     }
 
+    /// The right that a user lacks who may write no key at all, if this is a transaction. To delete an empty range needs no
+    /// other right, and would let everybody fill the log. Entries that are in the log already are not judged by this.
+    pub fn lacks_any_write(&self, user: &str, command: &Command) -> Option<Right> {
+        let command = if let Command::Once(_, command) = command { command } else { command };
+        let writes = || self.roles_of(user).flat_map(|role| &role.keys).any(|keys| keys.write);
+        (matches!(command, Command::Txn(_)) && !writes()).then(|| Right::Write(KeyRange::default()))
+    }
+
     /// Whether a user has rights of this kind over all keys of a range.
     fn covers(&self, user: &str, is_granted: impl Fn(&KeyRight) -> bool, range: &KeyRange) -> bool {
         range.is_empty() || self.granted(user, is_granted).iter().any(|granted| granted.covers(range))

@@ -21,6 +21,9 @@ pub const MAX_DELETIONS: usize = 100_000;
 /// The most bytes of keys in these deletions. The same on every node, for ever.
 pub const MAX_DELETIONS_BYTES: usize = 8 << 20;
 
+/// Whoever plans for deletions takes each key for this long: the longest one by default.
+const LONG_KEY_BYTES: usize = 4 << 10;
+
 /// The remembered deletions. Cloning is O(1).
 ///
 /// # Invariants
@@ -81,7 +84,8 @@ impl Deletions {
 
     /// How many deletions so many new ones may push out, counted up to `most`: all those of a revision go together.
     pub(super) fn count_due(&self, adding: usize, most: usize) -> usize {
-        let is_nearly_full = self.key_bytes >= MAX_DELETIONS_BYTES - MAX_DELETIONS_BYTES / 8;
+        let adding_bytes = (adding * LONG_KEY_BYTES).min(MAX_DELETIONS_BYTES / 8);
+        let is_nearly_full = self.key_bytes + adding_bytes > MAX_DELETIONS_BYTES;
         let surplus = (self.len() + adding).saturating_sub(MAX_DELETIONS).max(usize::from(is_nearly_full));
         if surplus == 0 || surplus >= most {
             return surplus;

@@ -6,24 +6,28 @@
 //!
 //! An id belongs to the user who has sent it: nobody takes it from them by using it first.
 //!
-//! The oldest are forgotten when there are too many. A request that may be older than the memory can say so with the
+//! The oldest are forgotten when there are too many, except those of users who have no more than their share ([`Shares`]).
+//! A request that may be older than the memory can say so with the
 //! revision that its client knew when it was first sent. It is refused if the memory does not reach back: a request is
 //! never applied twice.
+
+mod shares;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lograft_types::{LogIndex, Revision};
+use lograft_types::{LogIndex, Revision, level};
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::effect::{Effect, Outcome, Versioned};
 use super::json::end_of_once;
 use super::lines::{BorrowedLine, Line};
-use super::ordered_map::{Key, Measured, OrderedMap};
+use super::ordered_map::{Measured, OrderedMap};
 use super::{Command, Signer};
+use shares::Shares;
 
 /// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
 ///
@@ -120,6 +124,7 @@ pub(super) struct Requests {
     blocks: OrderedMap<Arc<[Done]>>,
     /// Those of the newest block, which is not among the others yet.
     newest: Arc<Vec<Done>>,
+    shares: Arc<Shares>,
     /// All requests that were carried out after this revision are remembered.
     forgotten: Revision,
     len: usize,
@@ -153,6 +158,11 @@ impl Done {
     fn outcome(&self) -> Outcome {
         let effect = self.effect.as_deref().cloned().unwrap_or(Effect::Set { prev: None });
         Outcome { revision: self.revision, effect }
+    }
+
+    /// See [`ById`].
+    fn user(&self) -> u64 {
+        id_hash(&self.id).1
     }
 
     const fn block(&self) -> u64 {
@@ -236,7 +246,14 @@ impl Requests {
     }
 
     /// A request was carried out that may come again.
-    pub(super) fn remember(&mut self, id: &str, index: LogIndex, digest: u64, outcome: &Outcome) {
+    pub(super) fn remember(
+        &mut self,
+        id: &str,
+        index: LogIndex,
+        digest: u64,
+        outcome: &Outcome,
+        feature_level: u32,
+    ) {
         let effect = match &outcome.effect {
             // Only transactions return what a key held before, and only if they ask for it.
             Effect::Set { .. } => None,
@@ -252,7 +269,10 @@ impl Requests {
             revision: outcome.revision,
             effect: effect.map(Box::new),
         });
-        while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES) && self.forget_oldest() {}
+        let has_shares = feature_level >= level::REQUEST_SHARES;
+        while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES)
+            && self.forget_oldest(has_shares)
+        {}
     }
 
     /// Adds what a line says, or what was just done: it is newer than all others. Returns whether its id is new.
@@ -264,9 +284,10 @@ impl Requests {
             let full = std::mem::take(&mut self.newest);
             self.blocks.insert(&number, Arc::from(Arc::unwrap_or_clone(full)));
         }
-        self.count(&Line::Request(&done), true);
+        let (hash, bytes) = (id_hash(&done.id), self.count(&Line::Request(&done), true));
+        Arc::make_mut(&mut self.shares).add(hash.1, done.block(), bytes);
         self.len += 1;
-        let is_new = self.by_id().insert(id_hash(&done.id), done.index).is_none();
+        let is_new = self.by_id().insert(hash, done.index).is_none();
         Arc::make_mut(&mut self.newest).push(done);
         is_new
     }
@@ -290,17 +311,25 @@ impl Requests {
         })
     }
 
-    /// Forgets the oldest block, if there is one beside the newest.
-    fn forget_oldest(&mut self) -> bool {
-        let Some((number, oldest)) = self.blocks.range_from(Bound::Unbounded).next() else { return false };
-        let (number, oldest) = (Key::from(number), Arc::clone(oldest));
-        self.blocks.remove(&number);
-        self.len -= oldest.len();
-        for done in &*oldest {
-            self.count(&Line::Request(done), false);
-            self.by_id().remove(&id_hash(&done.id));
+    /// Forgets what is not spared of the oldest block that has such requests, unless that is the newest block.
+    fn forget_oldest(&mut self, has_shares: bool) -> bool {
+        let first = || self.after(LogIndex::ZERO).next().map(Done::block);
+        let Some(block) = (if has_shares { self.shares.oldest_beyond() } else { first() }) else {
+            return false;
+        };
+        let Some(oldest) = self.blocks.remove(&block.to_be_bytes()) else { return false };
+        let (spared, gone): (Vec<_>, Vec<_>) =
+            oldest.iter().partition(|done| has_shares && self.shares.is_within(done.user()));
+        if !spared.is_empty() {
+            self.blocks.insert(&block.to_be_bytes(), spared.into_iter().cloned().collect());
         }
-        let newest = oldest.last().expect("a block has requests");
+        self.len -= gone.len();
+        for done in &gone {
+            let (hash, bytes) = (id_hash(&done.id), self.count(&Line::Request(done), false));
+            Arc::make_mut(&mut self.shares).remove(hash.1, block, bytes);
+            self.by_id().remove(&hash);
+        }
+        let newest = gone.last().expect("the block was chosen for one of them");
         self.set_forgotten(self.forgotten.max(newest.revision));
         true
     }
@@ -314,8 +343,8 @@ impl Requests {
         self.forgotten = forgotten;
     }
 
-    /// Adds a line to the sums, or takes it out of them.
-    fn count(&mut self, line: &BorrowedLine<'_>, is_there: bool) {
+    /// Adds a line to the sums, or takes it out of them. Returns its length.
+    fn count(&mut self, line: &BorrowedLine<'_>, is_there: bool) -> u64 {
         let mut bytes = Vec::with_capacity(256);
         line.append_to(&mut bytes);
         let hash = XxHash3_128::oneshot(&bytes);
@@ -326,6 +355,7 @@ impl Requests {
             self.hash_sum = self.hash_sum.wrapping_sub(hash);
             self.size_bytes -= bytes.len() as u64;
         }
+        bytes.len() as u64
     }
 }
 

@@ -349,7 +349,13 @@ impl Store {
         // A user whose responses are long would push out the requests of all others.
         let too_long = (self.has_owners() && outcome.effect.is_too_long())
             .then(|| Outcome { revision, effect: Effect::Refused(Refusal::TooOld { forgotten: revision }) });
-        self.beside.requests.remember(&id, index, digest, too_long.as_ref().unwrap_or(&outcome));
+        self.beside.requests.remember(
+            &id,
+            index,
+            digest,
+            too_long.as_ref().unwrap_or(&outcome),
+            self.feature_level,
+        );
         outcome
     }
 
@@ -503,6 +509,11 @@ impl Store {
     /// How many leases there are.
     pub const fn lease_count(&self) -> usize {
         self.beside.leases.len()
+    }
+
+    /// How many of them belong to a user.
+    pub fn lease_count_of(&self, user: &str) -> usize {
+        self.beside.leases.count_of(owner_id(user)) as usize
     }
 
     /// The leases after an id, in order. 0 is before all of them.

@@ -19,6 +19,15 @@ pub(super) const HASHED_BYTES: usize = 1024;
 const LONG_VALUE_WORK: usize = 1024;
 
 impl Txn {
+    /// Whether it may delete a key.
+    fn may_delete(&self) -> bool {
+        self.operations().any(|operation| match operation {
+            Op::Delete { .. } | Op::DeleteRange { .. } => true,
+            Op::Set { .. } | Op::Get { .. } | Op::List(_) => false,
+            Op::Txn(txn) => txn.may_delete(),
+        })
+    }
+
     /// How much work it may be, in keys, without a look at the store.
     pub fn most_work(&self) -> usize {
         let compared = |compare: &Compare| match compare.keys {
@@ -53,6 +62,9 @@ impl Store {
             let command = command.by().1;
             let command = if let Command::Once(_, command) = command { command } else { command };
             touched = self.touches(command, keys + 1);
+            if matches!(command, Command::Txn(txn) if !txn.may_delete()) {
+                return touched > keys;
+            }
         }
         touched > keys || self.beside().deletions.count_due(touched, keys + 1) > keys
     }

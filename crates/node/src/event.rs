@@ -129,7 +129,7 @@ pub enum Event {
         /// Which file.
         id: SnapshotId,
         /// The map, whose state hash matches the file's; or why it cannot be loaded.
-        store: Result<Store, String>,
+        store: Result<Box<Store>, String>,
     },
     /// A transfer of [`Effects::transfers`] ended, and its peer will not respond.
     TransferFailed {

@@ -360,7 +360,7 @@ impl Life {
         };
         let store = Store::assemble(Vec::new(), id.index, lograft_types::Revision::new(1));
         let store = if is_broken { Err("a bad sector".to_owned()) } else { Ok(store.expect("no block")) };
-        Event::DatabaseLoaded { id, store }
+        Event::DatabaseLoaded { id, store: store.map(Box::new) }
     }
 
     fn transfer_failed(&mut self, choices: &mut Unstructured<'_>) -> Event {

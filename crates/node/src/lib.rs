@@ -440,7 +440,9 @@ impl Node {
             // A database file was written.
             Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
             // The map of an installed database file was loaded, or could not be.
-            Event::DatabaseLoaded { id, store } => self.on_database_loaded(id, store, effects),
+            Event::DatabaseLoaded { id, store } => {
+                self.on_database_loaded(id, store.map(|store| *store), effects)
+            }
             // A peer did not get a database file.
             Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
             // A database file of this node is of no use.

@@ -35,6 +35,10 @@ pub struct Limits {
     ///
     /// 5,000: to delete as many takes some ten milliseconds, and heartbeats wait meanwhile.
     pub long_entry_keys: usize,
+    /// How many leases a user may have who is alone. All users together may have a third more.
+    ///
+    /// 200,000: a new leader begins to measure all of them in one turn.
+    pub max_leases: usize,
     /// The least that the log grows between two database files, or a share of the state if that is larger.
     ///
     /// 16 MiB: a small state is not written anew after every few writes.
@@ -118,6 +122,7 @@ impl Default for Limits {
             max_segment_bytes: 64 * MIB as u64,
             snapshot_count: 10_000,
             long_entry_keys: 5_000,
+            max_leases: 200_000,
             min_snapshot_bytes: 16 * MIB as u64,
             max_log_growth_bytes: 64 * MIB as u64,
             min_segment_bytes: MIB as u64,

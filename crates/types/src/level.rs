@@ -35,5 +35,8 @@ pub const RIGHTS: u32 = 10;
 /// The first level at which roles may have quotas.
 pub const QUOTA: u32 = 11;
 
+/// The first level at which each user keeps a share of the remembered requests, whatever others send.
+pub const REQUEST_SHARES: u32 = 12;
+
 /// The level of this version.
-pub const CURRENT: u32 = QUOTA;
+pub const CURRENT: u32 = REQUEST_SHARES;

@@ -141,11 +141,50 @@ async fn a_node_that_has_not_read_the_rights_yet_takes_them_from_a_confirmed_sta
 #[tokio::test]
 async fn what_the_rights_forbid_is_not_replicated() {
     let api = guarded().await;
+    let applied = async || api.view(Consistency::Serializable, None).await.unwrap().1.applied();
+    let before = applied().await;
     let set = |key: &str| api.set(v1::SetRequest { key: key.to_owned(), ..Default::default() }, None);
     assert_eq!(code(set("a").await), Code::Unauthenticated);
     assert_eq!(code(named("ann").scope(set("a")).await), Code::PermissionDenied, "ann may only read");
-    let revision = api.handle.feed().present().revision;
-    assert_eq!(revision, lograft_types::Revision::new(3), "only the first two were written");
+    let nothing = v1::DeleteRangeRequest { start: "b".to_owned(), end: "a".to_owned(), ..Default::default() };
+    assert_eq!(code(named("ann").scope(api.delete_range(nothing, None)).await), Code::PermissionDenied);
+    assert_eq!(applied().await, before);
+}
+
+#[tokio::test]
+async fn whoever_revokes_the_lease_of_another_waits_for_no_share_of_the_work() {
+    let api = guarded().await;
+    let grant = v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() };
+    named("root").scope(api.grant(grant, None)).await.unwrap();
+    for key in ["a", "b"] {
+        let set = v1::SetRequest { key: key.to_owned(), lease: 7, ..Default::default() };
+        named("root").scope(api.set(set, None)).await.unwrap();
+    }
+    let _all: Vec<_> = [Tenant::default(), Tenant::user("ann")]
+        .into_iter()
+        .flat_map(|tenant| {
+            let work = Arc::clone(&api.work);
+            std::iter::from_fn(move || work.take(tenant, 1000).or_else(|| work.take(tenant, 1)))
+        })
+        .collect();
+    let revoke = || api.revoke(v1::RevokeRequest { id: 7 }, None);
+    assert_eq!(code(revoke().await), Code::Unauthenticated);
+    assert_eq!(code(named("ann").scope(revoke()).await), Code::NotFound);
+}
+
+#[tokio::test]
+async fn a_user_with_all_the_leases_that_they_get_leaves_some_for_others() {
+    let api = with_rights(scripted_node::api(Limits { max_leases: 12, ..Limits::default() }).0).await;
+    let grant = async |user, id| {
+        let grant = v1::GrantRequest { ttl_ms: 60_000, id, ..Default::default() };
+        code(named(user).scope(api.grant(grant, None)).await)
+    };
+    for id in 1..=12 {
+        assert_eq!(grant("ann", id).await, Code::Ok);
+    }
+    assert_eq!(grant("ann", 13).await, Code::ResourceExhausted);
+    assert_eq!(grant("ann", 12).await, Code::AlreadyExists, "it may have come before");
+    assert_eq!(grant("root", 13).await, Code::Ok);
 }
 
 #[tokio::test]

@@ -389,6 +389,21 @@ async function leases() {
   setTimeout(leases, 5 * EVERY_MS);
 }
 
+// They come from the metrics: whoever may see the cluster may read those.
+async function quotas() {
+  const metrics = await ask("/metrics").then((response) => response.text()).catch(() => "");
+  const rows = (name) => [...metrics.matchAll(new RegExp(`^${name}\\{(resource="(\\w+)",role="(.*)")\\} (.+)$`, "gm"))];
+  const used = new Map(rows("lograft_role_used").map(([, labels, , , value]) => [labels, Number(value)]));
+  const lines = rows("lograft_role_quota").map(([, labels, resource, role, value]) => {
+    const amounts = [used.get(labels) ?? 0, Number(value)];
+    if (resource === "bytes") return `${role}: ${amounts.map(size).join(" of ")}`;
+    return `${role}: ${amounts.map((amount) => amount.toLocaleString()).join(" of ")} ${resource}`;
+  });
+  byId("quota-list").replaceChildren(...lines.sort().map((line) => element("li", {}, line)));
+  byId("quotas").hidden = !lines.length;
+  setTimeout(quotas, 5 * EVERY_MS);
+}
+
 byId("backup").addEventListener("click", async () => {
   try {
     const url = URL.createObjectURL(await (await ask("/v1/backup")).blob());
@@ -409,4 +424,5 @@ byId("login").addEventListener("submit", (event) => {
 
 look();
 leases();
+quotas();
 open("");

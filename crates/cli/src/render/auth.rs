@@ -69,10 +69,7 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
     if format == Format::Json {
         return line(&AuthDoc::from(auth));
     }
-    let mut users = table(&["USER", "ROLES"]);
-    for user in &auth.users {
-        users.add_row([user.name.clone(), user.roles.join(", ")]);
-    }
+    let users = user_table(&auth);
     let state = if auth.enabled { "rights are checked" } else { "rights are not checked" };
     format!("{state}\n{}\n{users}\n{}\n", role_table(&auth), token_table(&auth))
 }
@@ -83,6 +80,25 @@ pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> Str
         Format::Json => line(&AuthDoc::from(auth)),
         Format::Simple | Format::Table => format!("{}\n", role_table(&auth)),
     }
+}
+
+/// All users.
+pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
+    match format {
+        Format::Json => line(&AuthDoc::from(auth)),
+        Format::Simple | Format::Table => format!("{}\n", user_table(&auth)),
+    }
+}
+
+fn user_table(auth: &v1::ShowAuthResponse) -> Table {
+    let mut users = table(&["USER", "ROLES", "USED OF THEIR QUOTAS"]);
+    for user in &auth.users {
+        let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
+        let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
+        let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
+        users.add_row([user.name.clone(), user.roles.join(", "), quotas.join("; ")]);
+    }
+    users
 }
 
 fn role_table(auth: &v1::ShowAuthResponse) -> Table {

@@ -112,3 +112,16 @@ fn long_keys_count_by_their_bytes() {
     keys.iter().for_each(|key| delete(&mut store, key));
     assert_eq!((store.beside().deletions.len(), store.forgotten()), (2, Some(Revision::new(5))));
 }
+
+#[test]
+fn what_pushes_out_no_deletion_is_no_long_work() {
+    let mut store = Store::new();
+    store.remember_deletions();
+    (0..6000).for_each(|number| set(&mut store, &format!("{number:01250}")));
+    let only = |operation| Command::Txn(Txn { success: vec![operation], ..Txn::default() });
+    apply(&mut store, &only(Op::DeleteRange { range: KeyRange::default(), prev_kv: false }));
+    let delete = Command::Delete { key: "x".into(), if_mod_revision: None };
+    for command in [Command::Checkpoint(Vec::new()), only(Op::Get { key: "x".into() }), delete] {
+        assert!(!store.is_long(&command.encode(), 5000), "{command:?}");
+    }
+}

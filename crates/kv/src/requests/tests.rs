@@ -99,7 +99,13 @@ fn pitfall_109_a_request_is_refused_if_the_memory_does_not_reach_back() {
     let outcome =
         |revision| Outcome { revision: Revision::new(revision), effect: Effect::Set { prev: None } };
     for number in 1..=MAX_REQUESTS as u64 + 1 {
-        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome(number + 1));
+        requests.remember(
+            &number.to_string(),
+            LogIndex::new(number),
+            0,
+            &outcome(number + 1),
+            level::CURRENT,
+        );
     }
     // The first block begins at index 0, which no entry has.
     let forgotten = BLOCK_ENTRIES - 1;
@@ -126,7 +132,7 @@ fn large_responses_make_the_memory_shorter() {
     let effect = Effect::Txn(crate::TxnEffect { succeeded: true, effects: vec![got] });
     for number in 1..=100 {
         let outcome = Outcome { revision: Revision::new(number), effect: effect.clone() };
-        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome);
+        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome, level::CURRENT);
     }
     assert!(requests.len < 70 && requests.size_bytes() <= MAX_REQUESTS_BYTES);
     assert_eq!(requests.forgotten(), Revision::new(100 - requests.len as u64));
@@ -177,4 +183,29 @@ fn a_request_has_the_same_digest_in_every_version() {
     // Members of two versions may get the first attempt and the second.
     let spelled = br#"{"command":"SET","key":"k","value":"1","request_id":"a""#;
     assert_eq!(named("a").digest(None, &once("a", set("k", "1")).encode()), XxHash3_64::oneshot(spelled));
+}
+
+#[test]
+fn nobody_pushes_out_the_share_of_another_user() {
+    let send = |requests: &mut Requests, numbers: std::ops::Range<u64>, level| {
+        for number in numbers {
+            let user = if number % 1000 == 1 { "ann" } else { "eve" };
+            let outcome = Outcome { revision: Revision::new(number), effect: Effect::Set { prev: None } };
+            requests.remember(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome, level);
+        }
+    };
+    let (mut requests, full) = (Requests::default(), MAX_REQUESTS as u64);
+    send(&mut requests, 1..full + 100, level::QUOTA);
+    assert!(requests.get("ann\x001", 0).is_none(), "as older members have it");
+    send(&mut requests, full + 100..full + 3000, level::REQUEST_SHARES);
+    assert!(requests.get("ann\x001001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
+    assert!(requests.len() <= MAX_REQUESTS && requests.forgotten() >= Revision::new(2000));
+    // A node that begins with a database file forgets the same.
+    let mut loaded = Requests::default();
+    loaded.set_forgotten(requests.forgotten());
+    assert!(requests.after(LogIndex::ZERO).all(|done| loaded.add(done.clone())));
+    for requests in [&mut requests, &mut loaded] {
+        send(requests, full + 3000..full + 6000, level::REQUEST_SHARES);
+    }
+    assert_eq!(loaded.hash_sum(), requests.hash_sum());
 }

@@ -243,7 +243,7 @@ fn a_difference_ends_although_the_store_goes_on_changing() {
     let mut watcher = watcher("", 1);
     let mut told_now = Vec::new();
     while !watcher.position().is_whole() || told_now.is_empty() {
-        told_now.extend(told(&bench.news(&mut watcher, 12).unwrap()));
+        told_now.extend(told(&bench.news(&mut watcher, 100).unwrap()));
         bench.set("a", "0123456789");
     }
     assert_eq!(told_now, ["a=2", "b=3", "c=4", "a=5"], "what is known is not told again");
@@ -292,7 +292,7 @@ fn pitfall_121_who_changes_a_lot_leaves_the_others_their_history() {
     let revisions = [2, since + 1, since + 23].map(|revision| format!("mine={revision}"));
     assert_eq!(heard, revisions);
     for (prefix, changes) in [("bulk/", 2000), ("bulk/0003", 1), ("large", 1)] {
-        let news = bench.news(&mut watcher(prefix, since), 100 * KIB).unwrap();
+        let news = bench.news(&mut watcher(prefix, since), 200 * KIB).unwrap();
         assert_eq!((news.changes.len(), news.is_difference), (changes, true), "{prefix}");
     }
     bench.apply(&delete_range("large"));

@@ -506,7 +506,7 @@ fn an_installed_file_brings_its_configuration_while_a_change_waits() {
     assert_eq!(bench.response_to(token), None, "its map is not there yet");
     assert_eq!(*bench.node.memberships.latest(), ended);
     let store = Store::assemble(Vec::new(), last.index, lograft_types::Revision::new(1)).unwrap();
-    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(store) }]);
+    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
     bench.ticks(1);
     assert_eq!(changed(&bench, token), Some(ended));
 }

@@ -26,7 +26,7 @@ fn receive(bench: &mut Bench, index: u64) {
 }
 
 fn loaded(bench: &mut Bench, index: u64) {
-    bench.turn([Event::DatabaseLoaded { id: info(id(index)).id, store: Ok(store_at(index)) }]);
+    bench.turn([Event::DatabaseLoaded { id: info(id(index)).id, store: Ok(Box::new(store_at(index))) }]);
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn pitfall_42_writes_that_an_installed_file_covers_have_an_unknown_outcome() {
     let mut store = Store::new();
     store.skip(LogIndex::new(1));
     store.apply(LogIndex::new(2), &payload("a", "1")).expect("a Set");
-    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(store) }]);
+    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
     bench.peer(N2, append(N2, term + 1, (term, 3), Vec::new(), 3));
     bench.persist();
     assert!(bench.applied(later).is_some());

@@ -444,7 +444,7 @@ fn pitfall_41_what_an_installed_file_covers_is_compacted_only_when_it_is_durable
         let received = Some(bench.node.memberships.latest().clone());
         bench.peer(N2, install(N2, 1, id(index), received));
     }
-    bench.turn([Event::DatabaseLoaded { id: info(id(5)).id, store: Ok(store_at(5)) }]);
+    bench.turn([Event::DatabaseLoaded { id: info(id(5)).id, store: Ok(Box::new(store_at(5))) }]);
     bench.ticks(200);
     assert_eq!((bench.compact, bench.kept_files.take()), (None, None), "nothing of the log is durable");
     bench.persist();

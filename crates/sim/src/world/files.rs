@@ -113,7 +113,7 @@ impl World<'_> {
         if let Ok(store) = &store {
             self.checks.map("a database file", store)?;
         }
-        self.post(at, Event::DatabaseLoaded { id, store });
+        self.post(at, Event::DatabaseLoaded { id, store: store.map(Box::new) });
         Ok(())
     }
 

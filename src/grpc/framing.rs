@@ -1,0 +1,82 @@
+//! Keeps a message back until all of it has arrived.
+//!
+//! The gRPC library reserves memory for as long a message as its first five bytes announce. So it only sees them together with
+//! the rest: a client takes as much memory as it has sent, and that counts in its budget.
+
+use bytes::{Bytes, BytesMut};
+
+/// A flag, and the length in big-endian order.
+const PREFIX_BYTES: usize = 5;
+
+/// The part of a message that has arrived.
+#[derive(Debug)]
+pub(crate) struct PartialMessage {
+    arrived: BytesMut,
+    /// On a port for clients, the library refuses a longer message as soon as it sees the length.
+    max_bytes: usize,
+}
+
+impl PartialMessage {
+    pub(crate) fn new(max_bytes: usize) -> Self {
+        Self { arrived: BytesMut::new(), max_bytes }
+    }
+
+    /// Takes the next bytes of a body, and returns those that the library may see now.
+    pub(crate) fn add(&mut self, more: Bytes) -> Bytes {
+        if self.is_empty() && self.whole_bytes(&more) == more.len() {
+            return more;
+        }
+        self.arrived.extend_from_slice(&more);
+        match self.whole_bytes(&self.arrived) {
+            0 => Bytes::new(),
+            whole if whole == self.arrived.len() => self.take(),
+            whole => self.arrived.split_to(whole).freeze(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.arrived.is_empty()
+    }
+
+    /// All that was kept back.
+    pub(crate) fn take(&mut self) -> Bytes {
+        std::mem::take(&mut self.arrived).freeze()
+    }
+
+    /// The length of the whole messages with which these bytes begin; all of them if one is too long.
+    fn whole_bytes(&self, bytes: &[u8]) -> usize {
+        let mut rest = bytes;
+        while let Some((&[_, length @ ..], after)) = rest.split_first_chunk::<PREFIX_BYTES>() {
+            let length = u32::from_be_bytes(length) as usize;
+            if length > self.max_bytes {
+                return bytes.len();
+            }
+            let Some(next) = after.get(length..) else { break };
+            rest = next;
+        }
+        bytes.len() - rest.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_is_reserved_for_a_message_that_is_only_announced() {
+        let (whole, announced) = (b"\0\0\0\0\0\0\0\0\0\x02hi", b"\0\0\0\0\x09part");
+        let body = [&whole[..], announced].concat();
+        for piece_bytes in 1..=body.len() {
+            let mut partial = PartialMessage::new(9);
+            let seen: Vec<_> =
+                body.chunks(piece_bytes).map(|piece| partial.add(Bytes::copy_from_slice(piece))).collect();
+            assert_eq!(seen.concat(), whole, "in pieces of {piece_bytes}");
+            assert_eq!(partial.take(), announced[..]);
+        }
+        assert_eq!(
+            PartialMessage::new(8).add(Bytes::from_static(announced)),
+            announced[..],
+            "to be refused at once"
+        );
+    }
+}
