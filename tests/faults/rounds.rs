@@ -1,6 +1,6 @@
 //! Rounds of faults on clusters of three and five.
 
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 
 use crate::bench::Bench;
 use crate::check::{Kind, Verdict};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

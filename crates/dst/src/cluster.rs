@@ -11,9 +11,9 @@ use lograft::actor::{ActorEnd, NodeHandle};
 use lograft::client::{Client, Options};
 use lograft::config::{Layers, ServerConfig};
 use lograft::server::{Server, StartError};
+use lograft_fuzzing::chance::Chance;
 use lograft_mem_os::MemOs;
 use lograft_node::{HaltReason, Status};
-use lograft_sim::chance::Chance;
 use lograft_types::{ClusterId, LogIndex, NodeId, Term};
 use tokio::sync::oneshot;
 

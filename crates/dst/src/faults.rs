@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;
 

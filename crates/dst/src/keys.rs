@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lograft::client::v1::event::Type;
 use lograft::client::{Client, Error, v1};
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, NETWORK};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use lograft::client::v1::member_change::Change;
 use lograft::client::{Client, v1};
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, End, NETWORK};

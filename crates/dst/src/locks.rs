@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft::client::{Client, Lock, v1};
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, NETWORK};

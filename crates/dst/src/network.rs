@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft::client::net::{self, Accept, Connection, Stream};
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// What may be under way or unread in one direction of a connection.

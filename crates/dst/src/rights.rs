@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::{Client, Error, Options, token, v1};
-use lograft_sim::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, ONE_MACHINE};

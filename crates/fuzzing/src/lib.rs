@@ -9,6 +9,8 @@
 #![expect(clippy::disallowed_methods, reason = "corpora are files of the tests")]
 #![forbid(unsafe_code)]
 
+pub mod chance;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -26,11 +26,11 @@ use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogIndex, LogWrite, NodeId, WriteSeq,
 };
 
-use super::chance::Chance;
 use super::images::files;
 use super::jobs::in_order;
 use super::ledger::{Image, Ledger};
 use super::{Violation, again, attempt_to, ensure};
+use lograft_fuzzing::chance::Chance;
 
 const DIR: &str = "/bits";
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(3), node: NodeId::new(1) };

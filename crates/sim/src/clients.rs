@@ -14,11 +14,11 @@ use lograft_kv::{
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, Consistency, RequestError, ResponseBody};
 use lograft_types::{LeaseId, Revision};
 
-use super::chance::Chance;
 use super::history::{Deed, History, deeds};
 use super::model::Model;
 use super::scenario::Scenario;
 use super::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 /// A request without a response so far.
 #[derive(Clone, Debug)]

@@ -16,10 +16,10 @@ use lograft_os::Os as _;
 use lograft_storage::{Log, LogError, LogOptions, LogReport, Recovered};
 use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, WriteSeq};
 
-use super::chance::Chance;
 use super::ledger::{Image, Ledger};
 use super::scenario::Scenario;
 use super::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 mod databases;
 

@@ -10,9 +10,9 @@ use lograft_kv::{Attachment, Command, Effect, Op, Txn};
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 
-use super::chance::Chance;
 use super::scenario::{ELECTION_US, Scenario};
 use super::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 /// How many there are.
 const HOLDERS: u64 = 3;

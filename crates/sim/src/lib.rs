@@ -23,7 +23,6 @@
 mod again;
 pub mod bits;
 mod campaign;
-pub mod chance;
 mod checks;
 mod clients;
 pub mod command;

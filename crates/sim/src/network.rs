@@ -9,8 +9,8 @@ use lograft_node::{Envelope, ForwardId, ForwardRequest, ForwardResponse, PeerReq
 use lograft_raft::Response;
 use lograft_types::NodeId;
 
-use super::chance::Chance;
 use super::scenario::{ELECTION_US, Scenario};
+use lograft_fuzzing::chance::Chance;
 
 /// How long a message is held up: long enough to elect another leader.
 pub(super) const HELD_US: (u64, u64) = (2 * ELECTION_US, 8 * ELECTION_US);

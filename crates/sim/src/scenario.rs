@@ -8,7 +8,7 @@
 //! again while messages of their earlier terms are under way. One in eight is a *change*: members come and go all the
 //! time, and little else goes wrong.
 
-use super::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 
 mod overrides;
 

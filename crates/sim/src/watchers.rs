@@ -11,11 +11,11 @@ use bytes::Bytes;
 use lograft_kv::{ChangeBatch, KeyRange, Position, Reading, Store, Versioned, Watcher};
 use lograft_types::Revision;
 
-use super::chance::Chance;
 use super::model::Model;
 use super::scenario::Scenario;
 use super::world::Machine;
 use super::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 /// How many there are. They listen in turn, the later ones more seldom.
 const WATCHERS: usize = 4;

@@ -18,7 +18,6 @@ mod settle;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::chance::Chance;
 use super::checks::Checks;
 use super::clients::{self, Clients};
 use super::disk::Disk;
@@ -30,6 +29,7 @@ use super::watchers::Watchers;
 use super::{Summary, Violation, ensure};
 use agenda::{Append, Exchange, Happening, Sender};
 use files::Flight;
+use lograft_fuzzing::chance::Chance;
 use lograft_node::Limits;
 use lograft_node::{
     ClientRequest, ClientToken, Envelope, Event, ForwardFailure, ForwardToken, HaltReason, NodeConfig,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use lograft_mem_os::{MemOs, PowerCut, SECTORS_IN_PAGE, Unflushed};
 
-use crate::chance::Chance;
+use lograft_fuzzing::chance::Chance;
 
 /// Power cuts at this moment that leave different disks: at most `most`, and at least two if two exist.
 ///

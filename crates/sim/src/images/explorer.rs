@@ -11,9 +11,9 @@ use lograft_types::{
 use super::Counts;
 use super::cuts::power_cuts;
 use super::files;
-use crate::chance::Chance;
 use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 /// The owner of the logs.
 pub(super) const IDENTITY: Identity = Identity { cluster: ClusterId::new(11), node: NodeId::new(2) };

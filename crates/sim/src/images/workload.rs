@@ -9,9 +9,9 @@ use lograft_types::{Entry, EntryId, EntryKind, HardState, LogIndex, LogWrite, No
 use super::Counts;
 use super::explorer::{Explorer, dir, next_term};
 use super::snapshots::Writing;
-use crate::chance::Chance;
 use crate::ledger::{Image, Ledger};
 use crate::{Violation, ensure};
+use lograft_fuzzing::chance::Chance;
 
 /// The number of replaced suffixes that are remembered, so that they can come back.
 const MOST_BRANCHES: usize = 4;
