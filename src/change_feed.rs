@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
 use lograft_kv::{Access, Change, Reading, Watcher, Window};
-use lograft_node::Header;
+use lograft_node::{Header, Limits};
 use lograft_types::Revision;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -27,11 +27,6 @@ use crate::tenants::{Pool, Share, Tenant};
 ///
 /// 10,000: they take about 90 MiB with their connections.
 pub(crate) const MAX_WATCHES: usize = 10_000;
-
-/// How much memory the latest changes may take, for watches that are a little behind. A part of it is shared with the map.
-///
-/// 24 MiB: 20,000 changes of values of 256 bytes, or 50,000 small ones.
-const WINDOW_BYTES: usize = 24 << 20;
 
 /// The changes, shared by the actor and all watches.
 #[derive(Debug)]
@@ -96,11 +91,11 @@ pub(crate) struct Subscription {
 
 impl ChangeFeed {
     /// The feed of a node.
-    pub(crate) fn new(present: Header) -> Self {
+    pub(crate) fn new(present: Header, limits: &Limits) -> Self {
         let state = State {
             present,
             guard: None,
-            window: Window::new(WINDOW_BYTES, present.revision),
+            window: Window::new(limits.watch_window_bytes, present.revision),
             watches: 0,
             asleep: IntervalTree::default(),
             early: BTreeMap::new(),

@@ -449,6 +449,8 @@ pub struct NewcomerService {
     pub would_found: Option<ClusterId>,
     /// The incarnation of its data directory.
     pub incarnation: u64,
+    /// Its feature level.
+    pub feature_level: u32,
     /// It begins with a backup.
     pub is_restored: bool,
     /// Where nodes go that look for somebody here.
@@ -470,7 +472,7 @@ impl Raft for NewcomerService {
             answer: Answer::New.into(),
             cluster_id: self.would_found.map_or(0, ClusterId::get),
             incarnation: self.incarnation,
-            feature_level: level::CURRENT,
+            feature_level: self.feature_level,
             is_restored: self.is_restored,
             ..v1::JoinResponse::default()
         }))

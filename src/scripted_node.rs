@@ -289,7 +289,12 @@ pub(crate) fn api_with_file(file: &DatabaseFile<HostOs>) -> (Api, Script) {
 
 /// The handle to a node, and what it receives.
 pub(crate) fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
-    NodeHandle::new(NODE, limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE))), Arc::default())
+    NodeHandle::new(
+        NODE,
+        limits,
+        Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)),
+        Arc::default(),
+    )
 }
 
 /// Creates a node that responds by script.

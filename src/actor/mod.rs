@@ -191,7 +191,7 @@ impl Actor {
         let limits = config.limits;
         let report = reports.borrow().clone();
         let node = Node::new(config, database, recovered, &report);
-        let feed = Arc::new(ChangeFeed::new(node.present()));
+        let feed = Arc::new(ChangeFeed::new(node.present(), &limits));
         // Nobody may be served before the rights are known.
         feed.publish(node.present(), node.store().guard(), None, Vec::new());
         let (handle, clients) =

@@ -61,6 +61,7 @@ fn bench_with(
         listed_peers: Vec::new(),
         peers_are_proved: true,
         has_peer_tls: true,
+        feature_level: lograft_types::level::CURRENT,
         limits,
         raft: raft::Config::new(IDENTITY.node),
         tick_ms: 1,

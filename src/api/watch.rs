@@ -28,9 +28,6 @@ use crate::request_budget::{self, StreamExchange, of_a_stream};
 /// How often a watch without changes tells its progress, if its client wants to know.
 pub const PROGRESS: Duration = Duration::from_secs(10);
 
-/// A response ends with the revision that brings it to this many bytes.
-const RESPONSE_BYTES: usize = 64 * KIB;
-
 /// To look for changes and to send a response is as much work as to send this many bytes more.
 const LOOK_BYTES: usize = KIB;
 
@@ -280,17 +277,18 @@ impl Watch {
 
     /// Looks into the window when it is this watch's turn. There is room to send the changes that it returns.
     async fn read(&mut self) -> Result<Reading, NoFeed> {
+        let response_bytes = self.api.limits().watch_response_bytes;
         let Self { subscription, exchange, wanted, .. } = self;
         loop {
             subscription.queue.turn().await;
             let known = subscription.watcher.position();
-            let reading = subscription.read(RESPONSE_BYTES)?;
+            let reading = subscription.read(response_bytes)?;
             let (work_bytes, sent_bytes) = match &reading {
                 Reading::ChangeBatch(news) => {
                     let sent_bytes = news.changes.iter().map(|change| wanted.bytes_of(change)).sum();
                     (KEY_BYTES * news.changes.len() + sent_bytes, sent_bytes)
                 }
-                Reading::Unfinished | Reading::Behind => (RESPONSE_BYTES, 0),
+                Reading::Unfinished | Reading::Behind => (response_bytes, 0),
                 Reading::Nothing | Reading::Early(_) => (0, 0),
             };
             subscription.queue.spend(LOOK_BYTES + work_bytes);
@@ -355,6 +353,7 @@ impl Watch {
     async fn catch_up(&mut self) -> Result<Option<lograft_kv::ChangeBatch>, ApiError> {
         let known = self.subscription.watcher.position();
         let consistency = Consistency::Serializable;
+        let response_bytes = self.api.limits().watch_response_bytes;
         let mut place = None;
         loop {
             match self.api.handle.request(ClientRequest::View { consistency }, None).await {
@@ -372,7 +371,7 @@ impl Watch {
                         None => Place::for_little(),
                     };
                     let catch_up = move || {
-                        let news = watcher.catch_up(&store, RESPONSE_BYTES);
+                        let news = watcher.catch_up(&store, response_bytes);
                         (watcher, news)
                     };
                     let (watcher, news) = place.run(catch_up).await;

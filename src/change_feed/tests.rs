@@ -19,7 +19,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        Self { store: Store::new(), feed: Arc::new(ChangeFeed::new(header(1))) }
+        Self { store: Store::new(), feed: Arc::new(ChangeFeed::new(header(1), &Limits::default())) }
     }
 
     fn set(&mut self, key: &'static str) {
@@ -81,7 +81,7 @@ fn who_slept_for_long_is_not_behind_if_nothing_concerned_them() {
     let mut bench = Bench::new();
     let mut watch = bench.watch(key("a"));
     let value = "x".repeat(500);
-    for _ in 0..WINDOW_BYTES / 1500 {
+    for _ in 0..Limits::default().watch_window_bytes / 1500 {
         let command = Command::Set { key: "b".into(), value: value.clone().into(), if_mod_revision: None };
         bench.store.apply_command(LogIndex::new(bench.store.applied().get() + 1), &command);
         bench.publish();

@@ -35,6 +35,8 @@ const LIMITS: Limits = Limits {
     max_segment_bytes: 1 << 20,
     snapshot_count: 8,
     long_entry_keys: 4,
+    watch_window_bytes: 1 << 20,
+    watch_response_bytes: 1 << 10,
     max_leases: 200_000,
     min_snapshot_bytes: 1024,
     max_log_growth_bytes: 4096,

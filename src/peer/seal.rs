@@ -102,7 +102,8 @@ mod tests {
         let trusted_ca = Some(Authority::files(dir.path()).cert);
         let tls = Arc::new(Tls::open(PortTls { cert, key, trusted_ca }).unwrap());
         let present = Header { cluster: CLUSTER, node: NODE, term: Term::new(1), revision: Revision::new(1) };
-        let (feed, known) = (Arc::new(ChangeFeed::new(present)), Arc::new(access(&["a"])));
+        let (feed, known) =
+            (Arc::new(ChangeFeed::new(present, &lograft_node::Limits::default())), Arc::new(access(&["a"])));
         feed.publish(present, Some(&known), None, Vec::new());
         let mut message = v1::ForwardRequest { id: 7, ..Default::default() };
         Dialer::new(Some(tls), None).knowing(&feed).seal(&mut message);

@@ -9,7 +9,7 @@ use lograft_storage::database::{self, DatabaseFile, database_path};
 use lograft_storage::{
     Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, Recovered, Standing,
 };
-use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId, level};
+use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -133,7 +133,7 @@ fn founder(
         let Founded { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
         Meta { cluster_id: cluster, node_id: node, members, ..meta }
     };
-    let own = Introduced { incarnation: meta.incarnation, feature_level: level::CURRENT };
+    let own = Introduced { incarnation: meta.incarnation, feature_level: config.feature_level };
     let said =
         |member: &Member| if member.id == meta.node_id { Some(&own) } else { others.get(&member.name) };
     let known = meta.members.iter().filter_map(|member| Some((member.id, said(member)?)));
@@ -186,7 +186,7 @@ pub(super) async fn become_member(
     let newcomer = Newcomer {
         name: new.name.clone(),
         incarnation: new.incarnation,
-        feature_level: level::CURRENT,
+        feature_level: config.feature_level,
         would_found,
         others: if is_restored { restored_with(config, &new) } else { config.others() },
         // Members of the cluster that is lost may still look for this one.
@@ -196,7 +196,13 @@ pub(super) async fn become_member(
         dialer: Dialer::new(tls.peers.clone(), None),
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
-    let service = NewcomerService { would_found, incarnation: new.incarnation, is_restored, callers };
+    let service = NewcomerService {
+        would_found,
+        incarnation: new.incarnation,
+        feature_level: config.feature_level,
+        is_restored,
+        callers,
+    };
     let routes = Routes::new(Reworded(RaftServer::new(service))).into_axum_router();
     let shares = shares(config);
     let peers = Port::new(Audience::Peers, routes, &config.limits, shares.peers, PEER_GRACE);

@@ -53,7 +53,6 @@ use lograft_storage::database::DatabaseError;
 use lograft_storage::{
     Directory, DirectoryError, HostOs, Log, LogError, LogReport, LogThread, Meta, Standing,
 };
-use lograft_types::level;
 
 pub use directory::found_directory;
 pub(crate) use directory::{check_backup, check_standing, new_incarnation, open_directory};
@@ -501,6 +500,7 @@ fn node_config(config: &ServerConfig, meta: Option<&Meta>) -> NodeConfig {
         listed_peers: moving::listed_peers(config, meta),
         peers_are_proved: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),
+        feature_level: config.feature_level,
         limits,
         raft: raft::Config {
             election_timeout_ticks: ticks(election_timeout_ms),
@@ -524,7 +524,7 @@ fn introduction(node: &NodeConfig, whereabouts: &Whereabouts) -> Introduction {
         name: node.name.clone(),
         client_urls: node.client_urls.clone(),
         peer_urls: whereabouts.peer_urls.clone(),
-        feature_level: level::CURRENT,
+        feature_level: node.feature_level,
         incarnation: node.incarnation,
         added_index: node.added_index,
         run_id: whereabouts.run_id,

@@ -65,6 +65,8 @@ pub struct ServerConfig {
     pub max_connections: Option<usize>,
     /// How many threads serve clients; 0: the node's own thread serves them. `None`: depends on the number of cores.
     pub client_threads: Option<usize>,
+    /// The feature level that the node announces. No flag sets it: a simulation lets a node pass for an older version.
+    pub feature_level: u32,
     /// `None`: a cluster of one node.
     pub(super) initial_cluster: Option<InitialCluster>,
     pub(super) token: String,
@@ -215,6 +217,7 @@ impl ServerConfig {
             limits: limits::from_layers(layers)?,
             max_connections: limits::max_connections(layers)?,
             client_threads: None,
+            feature_level: lograft_types::level::CURRENT,
             initial_cluster,
             token: layers.text("initial-cluster-token").to_owned(),
             join_existing: one_of(layers, "initial-cluster-state", &[("new", false), ("existing", true)])?,

@@ -70,7 +70,7 @@ impl Node {
         let mut membership = Membership { index, ..self.memberships.latest().clone() };
         for member in &mut membership.members {
             if member.id == self.identity.node {
-                (member.incarnation, member.feature_level) = (self.incarnation, level::CURRENT);
+                (member.incarnation, member.feature_level) = (self.incarnation, self.feature_level);
                 continue;
             }
             match self.peers.introduction(member.id) {
@@ -501,7 +501,7 @@ impl Node {
     /// The feature level of a member: the one it announced last, or else the one in the configuration.
     pub(super) fn level_of(&self, member: &ConfiguredMember) -> u32 {
         if member.id == self.identity.node {
-            return level::CURRENT;
+            return self.feature_level;
         }
         self.peers.introduction(member.id).map_or(member.feature_level, |said| said.feature_level)
     }

@@ -91,6 +91,7 @@ impl Life {
             listed_peers: Vec::new(),
             peers_are_proved: true,
             has_peer_tls: true,
+            feature_level: lograft_types::level::CURRENT,
             limits: Limits {
                 entry_cache_bytes: 256,
                 snapshot_count: 2,

@@ -112,6 +112,8 @@ pub struct NodeConfig {
     pub peers_are_proved: bool,
     /// Whether it has a certificate for its peers, so that it reaches those at `https://`.
     pub has_peer_tls: bool,
+    /// The feature level that it announces.
+    pub feature_level: u32,
     /// Its limits.
     pub limits: Limits,
     /// The core's timing, in ticks.
@@ -218,6 +220,7 @@ pub struct Node {
     /// The cluster was restored from a backup.
     is_restored: bool,
     has_peer_tls: bool,
+    feature_level: u32,
     /// The term in which this node has last raised the revision of a restored cluster.
     raised_in: Option<Term>,
     /// The successor at the end of the last turn, so that each handover is logged once.
@@ -302,6 +305,7 @@ impl Node {
             told_loading: false,
             is_restored: config.is_restored,
             has_peer_tls: config.has_peer_tls,
+            feature_level: config.feature_level,
             raised_in: None,
             told_handover: None,
             told_unable: false,

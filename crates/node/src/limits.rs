@@ -39,6 +39,14 @@ pub struct Limits {
     ///
     /// 200,000: a new leader begins to measure all of them in one turn.
     pub max_leases: usize,
+    /// How much memory the latest changes may take, for watches that are a little behind. A part of it is shared with the map.
+    ///
+    /// 24 MiB: 20,000 changes of values of 256 bytes, or 50,000 small ones.
+    pub watch_window_bytes: usize,
+    /// A response of a watch ends with the revision that brings it to this many bytes.
+    ///
+    /// 64 KiB: what the HTTP library takes at a time.
+    pub watch_response_bytes: usize,
     /// The least that the log grows between two database files, or a share of the state if that is larger.
     ///
     /// 16 MiB: a small state is not written anew after every few writes.
@@ -123,6 +131,8 @@ impl Default for Limits {
             snapshot_count: 10_000,
             long_entry_keys: 5_000,
             max_leases: 200_000,
+            watch_window_bytes: 24 * MIB,
+            watch_response_bytes: 64 * KIB,
             min_snapshot_bytes: 16 * MIB as u64,
             max_log_growth_bytes: 64 * MIB as u64,
             min_segment_bytes: MIB as u64,

@@ -66,6 +66,7 @@ impl Bench {
             listed_peers: Vec::new(),
             peers_are_proved: true,
             has_peer_tls: false,
+            feature_level: lograft_types::level::CURRENT,
             limits,
             raft: raft::Config::new(N1),
             tick_ms: 10,

@@ -521,6 +521,7 @@ impl<'t> World<'t> {
                 .collect(),
             peers_are_proved: self.peers_are_proved(),
             has_peer_tls: true,
+            feature_level: lograft_types::level::CURRENT,
             limits: Limits {
                 entry_cache_bytes: scenario.entry_cache_bytes,
                 max_turn_bytes: scenario.max_append_bytes,

@@ -149,7 +149,7 @@ fn expected_of(told: &[&str]) -> Vec<String> {
 async fn an_initial_watch_tells_what_is_there_in_portions() {
     let (api, _script) = api();
     for key in ["a", "b", "c"] {
-        set(&api, key, "x".repeat(RESPONSE_BYTES)).await;
+        set(&api, key, "x".repeat(api.limits().watch_response_bytes)).await;
     }
     let mut watch = api.watch(v1::WatchRequest { initial: true, ..Default::default() }).await.unwrap();
     for (key, restart, complete) in [("a=2", true, 0), ("b=3", false, 0), ("c=4", false, 4)] {
@@ -301,7 +301,10 @@ async fn many_watches_with_much_to_tell_hold_up_no_write() {
     let before = responses.iter().filter(|response| response.is_finished()).count();
     assert!(before < 20, "the write has waited for {before} responses");
     for response in responses {
-        assert!(response.await.unwrap() < RESPONSE_BYTES + 100, "short keys count with their numbers");
+        assert!(
+            response.await.unwrap() < api.limits().watch_response_bytes + 100,
+            "short keys count with their numbers"
+        );
     }
 }
 

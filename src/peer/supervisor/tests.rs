@@ -67,6 +67,7 @@ impl Bench {
             listed_peers: Vec::new(),
             peers_are_proved: true,
             has_peer_tls: true,
+            feature_level: lograft_types::level::CURRENT,
             limits: Limits { request_timeout_ms: 60_000, ..Limits::default() },
             // It never campaigns.
             raft: raft::Config { election_timeout_ticks: 100_000, ..raft::Config::new(IDENTITY.node) },
