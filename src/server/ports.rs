@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -104,16 +104,17 @@ pub(crate) fn client_router(api: Api) -> Router {
     let lease = LeaseServer::new(LeaseService(api.clone()))
         .max_decoding_message_size(MAX_LEASE_BYTES + api.limits().max_key_bytes);
     let auth = AuthServer::new(AuthService(api.clone())).max_decoding_message_size(limit);
-    let routes = Routes::new(Reworded(kv))
+    // The port for observers has the same, and the descriptors take a while to read.
+    static REFLECTED: LazyLock<Routes> = LazyLock::new(|| {
+        reflection(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"])
+    });
+    REFLECTED
+        .clone()
+        .add_service(Reworded(kv))
         .add_service(Reworded(auth))
         .add_service(Reworded(lease))
         .add_service(Reworded(cluster))
-        .add_service(health(HealthService::of_clients(api.handle().clone())));
-    let routes = with_reflection(
-        routes,
-        &["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"],
-    );
-    routes
+        .add_service(health(HealthService::of_clients(api.handle().clone())))
         .into_axum_router()
         .fallback(move |request: Request<axum::body::Body>| for_http(api.clone(), request))
         .with_state(())
@@ -165,8 +166,10 @@ pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Router {
 
 /// The peer port: `raft` (the service `lograft.v1.Raft`), health and reflection.
 pub(crate) fn peer_router(handle: NodeHandle, raft: impl GrpcService<Future: Unpin>) -> Router {
-    let routes = Routes::new(Reworded(raft)).add_service(health(HealthService::of_peers(handle)));
-    with_reflection(routes, &["lograft.v1.Raft"]).into_axum_router().fallback(for_clients).with_state(())
+    static REFLECTED: LazyLock<Routes> = LazyLock::new(|| reflection(&["lograft.v1.Raft"]));
+    let routes =
+        REFLECTED.clone().add_service(Reworded(raft)).add_service(health(HealthService::of_peers(handle)));
+    routes.into_axum_router().fallback(for_clients).with_state(())
 }
 
 /// Handles requests that are not for a service of the peer port.
@@ -182,8 +185,8 @@ fn health(service: HealthService) -> Reworded<HealthServer<HealthService>> {
     Reworded(HealthServer::new(service).max_decoding_message_size(MAX_NAME_REQUEST_BYTES))
 }
 
-/// Adds reflection for `services`, health and itself, both in v1 and in the v1alpha that older tools use.
-fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
+/// Reflection for `services`, health and itself, both in v1 and in the v1alpha that older tools use.
+fn reflection(services: &[&str]) -> Routes {
     const COMMON: [&str; 3] = [
         "grpc.health.v1.Health",
         "grpc.reflection.v1.ServerReflection",
@@ -205,7 +208,7 @@ fn with_reflection(routes: Routes, services: &[&str]) -> Routes {
     let v1 = builder().build_v1().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
     let v1alpha =
         builder().build_v1alpha().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
-    routes.add_service(Reworded(v1)).add_service(Reworded(v1alpha))
+    Routes::new(Reworded(v1)).add_service(Reworded(v1alpha))
 }
 
 /// How long a server waits for its open requests when it shuts down.

@@ -8,24 +8,26 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft::actor::{ActorEnd, NodeHandle};
-use lograft::client::{Client, Options};
+use lograft::client::{Client, Options, TlsFiles};
 use lograft::config::{Layers, ServerConfig};
 use lograft::server::{Server, StartError};
 use lograft_fuzzing::chance::Chance;
 use lograft_mem_os::MemOs;
-use lograft_node::{HaltReason, Status};
-use lograft_types::{ClusterId, LogIndex, NodeId, Term};
+use lograft_node::{HaltReason, Limits, RoleName, Status};
+use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
-use crate::play::Summary;
+use crate::faults::Faults;
 use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
-use crate::{Verdict, Violation, locked};
+use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
 
 /// How often the status of each node is looked at.
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause before a node that has failed is started again, in milliseconds.
 const RESTART_MS: u64 = 2_000;
+/// Deletions are forgotten so soon that watches start over.
+pub const DELETIONS_AGE_MS: u64 = 2_000;
 /// The ports of each node.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -42,11 +44,15 @@ pub struct Cluster {
     pub simulation: Simulation,
     /// The nodes, by position.
     pub nodes: Vec<Node>,
-    /// Where the clients run.
-    pub clients: MachineId,
+    /// Where clients run: on the first one, unless they need one of their own.
+    pub client_machines: Vec<MachineId>,
     network: [u8; 2],
-    /// Makes further limits of each node small.
-    pub adjust: fn(&mut ServerConfig),
+    /// The limits of each node. They are small: many faults need a lot of data otherwise.
+    pub limits: Limits,
+    /// The files of clients, if all ports speak TLS.
+    pub tls: Option<TlsFiles>,
+    /// What has gone wrong so far.
+    pub faults: Faults,
     /// Where everybody reports what must never happen.
     pub verdict: Verdict,
     seen: Arc<Mutex<Seen>>,
@@ -60,10 +66,14 @@ pub struct Node {
     pub name: String,
     /// Where it runs.
     pub machine: MachineId,
-    /// The flags with which it is started.
-    pub flags: Vec<(String, String)>,
+    /// The flags with which it is started, beside its name, its directory and its ports.
+    pub flags: BTreeMap<&'static str, String>,
     /// How its last process ended by itself.
     pub last_end: Option<End>,
+    /// The port for its peers at its next start.
+    pub peer_port: u16,
+    /// The feature level of its program at its next start.
+    pub feature_level: u32,
     address: IpAddr,
     running: Option<Running>,
     starts_at: Option<Duration>,
@@ -103,7 +113,7 @@ struct Seen {
 impl Seen {
     fn note(&mut self, status: Status) {
         let (cluster, term, node) = (status.header.cluster, status.header.term, status.header.node);
-        if status.role == lograft_node::RoleName::Leader {
+        if status.role == RoleName::Leader {
             let leader = *self.leaders.entry((cluster, term)).or_insert(node);
             if leader != node {
                 self.verdict
@@ -131,6 +141,7 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
         // A dropped sender means stop, too.
         let _ = stopped.await;
     });
+    let (name, feature_level) = (config.name.clone(), config.feature_level);
     let server = tokio::select! {
         biased;
         () = &mut stop => return End::Stopped,
@@ -145,20 +156,31 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
             }
         },
     };
-    tokio::spawn(look(server.handle().clone(), seen));
+    tokio::spawn(look(server.handle().clone(), feature_level, Arc::clone(&seen)));
     match server.run(stop).await {
         ActorEnd::ShutDown => End::Stopped,
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())
         }
-        ActorEnd::Halted(reason) => End::Failed(reason.to_string()),
+        ActorEnd::Halted(reason) => {
+            // No disk fails here, and no peer lies.
+            locked(&seen).verdict.violate(format!("{name} has halted: {reason}"));
+            End::Failed(reason.to_string())
+        }
     }
 }
 
 /// Looks at the status of a node as long as it runs.
-async fn look(node: NodeHandle, seen: Arc<Mutex<Seen>>) {
+async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
     while let Ok(status) = node.status().await {
+        if status.feature_level > feature_level {
+            let what = format!(
+                "{} knows feature level {feature_level}, and its cluster uses {}",
+                status.name, status.feature_level
+            );
+            locked(&seen).verdict.violate(what);
+        }
         locked(&seen).note(status);
         tokio::time::sleep(LOOK).await;
     }
@@ -170,10 +192,23 @@ impl Cluster {
         let mut simulation = Simulation::new(seed, trace);
         let clients = simulation.add_machine("clients", address(network, 1, 1));
         drop(simulation.start(clients, async {}));
-        let chance = Chance::new(seed, 4);
+        let mut chance = Chance::new(seed, 4);
+        let limits = Limits {
+            min_segment_bytes: 128 << 10,
+            max_segment_bytes: 128 << 10,
+            snapshot_count: 40,
+            min_snapshot_bytes: 2 << 10,
+            deletions_age_ms: DELETIONS_AGE_MS,
+            long_entry_keys: chance.pick(&[2, 5_000]),
+            entry_cache_bytes: chance.pick(&[1 << 10, 1 << 20]),
+            watch_window_bytes: chance.pick(&[4 << 10, 64 << 10, 8 << 20]),
+            watch_response_bytes: chance.pick(&[1, 200, 64 << 10]),
+            ..Limits::default()
+        };
         let verdict = Verdict::default();
         let seen = Arc::new(Mutex::new(Seen { verdict: verdict.clone(), ..Seen::default() }));
-        Self { simulation, nodes: Vec::new(), clients, network, adjust: |_| (), verdict, seen, chance }
+        let (nodes, client_machines, faults) = (Vec::new(), vec![clients], Faults::default());
+        Self { simulation, nodes, client_machines, network, limits, tls: None, faults, verdict, seen, chance }
     }
 
     /// Adds a node that does not run yet.
@@ -181,17 +216,24 @@ impl Cluster {
         let number = u8::try_from(self.nodes.len() + 1).expect("there are few");
         let (name, address) = (format!("n{number}"), address(self.network, 0, number));
         let machine = self.simulation.add_machine(&name, address);
-        let url = |port: u16| format!("http://{address}:{port}");
-        let flags = [
-            ("name", name.clone()),
-            ("data-dir", data_dir(&name).display().to_string()),
-            ("listen-client-urls", url(CLIENT_PORT)),
-            ("listen-peer-urls", url(PEER_PORT)),
-        ];
-        let flags = flags.map(|(flag, value)| (flag.to_owned(), value)).to_vec();
-        let node = Node { name, machine, flags, last_end: None, address, running: None, starts_at: None };
-        self.nodes.push(node);
+        let (flags, peer_port, feature_level) = (BTreeMap::new(), PEER_PORT, level::CURRENT);
+        self.nodes.push(Node {
+            name,
+            machine,
+            flags,
+            last_end: None,
+            peer_port,
+            feature_level,
+            address,
+            running: None,
+            starts_at: None,
+        });
         self.nodes.len() - 1
+    }
+
+    /// The positions of all nodes.
+    pub fn all(&self) -> Vec<usize> {
+        (0..self.nodes.len()).collect()
     }
 
     /// Starts this many nodes, which found a cluster together.
@@ -207,8 +249,8 @@ impl Cluster {
         let listed = self.listed(nodes);
         for &at in nodes {
             let flags = &mut self.nodes[at].flags;
-            flags.retain(|(flag, _)| !flag.starts_with("initial-cluster"));
-            flags.push(("initial-cluster".to_owned(), listed.clone()));
+            flags.retain(|flag, _| !flag.starts_with("initial-"));
+            flags.insert("initial-cluster", listed.clone());
         }
     }
 
@@ -220,18 +262,46 @@ impl Cluster {
 
     /// Where the other nodes reach this one.
     pub fn peer_url(&self, node: usize) -> String {
-        format!("http://{}:{PEER_PORT}", self.nodes[node].address)
+        format!("{}://{}:{}", self.scheme(), self.nodes[node].address, self.nodes[node].peer_port)
     }
 
-    /// The address of a client's own machine.
-    pub fn client_address(&self, number: u8) -> IpAddr {
-        address(self.network, 2, number)
+    /// Where clients reach a node, as `HOST:PORT`.
+    pub fn endpoint(&self, node: usize) -> String {
+        format!("{}:{CLIENT_PORT}", self.nodes[node].address)
+    }
+
+    /// The same of all nodes.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.all().into_iter().map(|node| self.endpoint(node)).collect()
+    }
+
+    fn client_url(&self, node: usize) -> String {
+        format!("{}://{}", self.scheme(), self.endpoint(node))
+    }
+
+    fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// Runs a client on a machine of its own.
+    pub fn spawn_apart(&mut self, task: impl Future<Output = ()> + Send + 'static) -> MachineId {
+        let number = u8::try_from(self.client_machines.len()).expect("there are few");
+        let machine =
+            self.simulation.add_machine(&format!("client{number}"), address(self.network, 2, number));
+        self.client_machines.push(machine);
+        self.simulation.start(machine, task);
+        machine
+    }
+
+    /// Runs a task among the other clients.
+    pub fn spawn<T: Send + 'static>(&mut self, task: impl Future<Output = T> + Send + 'static) -> Task<T> {
+        self.simulation.spawn(self.client_machines[0], task)
     }
 
     /// What a client of these nodes is told, which it tries in this order.
     pub fn options(&self, nodes: &[usize]) -> Options {
-        let endpoint = |at: &usize| format!("{}:{CLIENT_PORT}", self.nodes[*at].address);
-        Options { endpoints: nodes.iter().map(endpoint).collect(), ..Options::default() }
+        let endpoints = nodes.iter().map(|node| self.client_url(*node)).collect();
+        Options { endpoints, tls: self.tls.clone().unwrap_or_default(), ..Options::default() }
     }
 
     /// A client of these nodes.
@@ -239,18 +309,23 @@ impl Cluster {
         Client::new(&self.options(nodes)).expect("the endpoints are valid")
     }
 
-    /// The settings of a node, with small limits: many faults need a lot of data otherwise.
+    /// The settings of a node.
     pub fn config(&self, node: usize) -> ServerConfig {
-        let layers = Layers::merge(&self.nodes[node].flags, &|_| None, None).expect("the flags are valid");
+        let own = [
+            ("name", self.nodes[node].name.clone()),
+            ("data-dir", self.data_dir(node).display().to_string()),
+            ("listen-client-urls", self.client_url(node)),
+            ("listen-peer-urls", self.peer_url(node)),
+        ];
+        let flags = own.into_iter().chain(self.nodes[node].flags.clone());
+        let flags: Vec<_> = flags.map(|(flag, value)| (flag.to_owned(), value)).collect();
+        let layers = Layers::merge(&flags, &|_| None, None).expect("the flags are valid");
         let mut config = ServerConfig::from_layers(&layers).expect("the flags are valid");
         // All tasks of a process run on one thread here.
         config.client_threads = Some(0);
         config.max_connections = Some(1000);
-        config.limits.min_segment_bytes = 128 << 10;
-        config.limits.max_segment_bytes = 128 << 10;
-        config.limits.snapshot_count = 40;
-        config.limits.min_snapshot_bytes = 2 << 10;
-        (self.adjust)(&mut config);
+        config.limits = self.limits;
+        config.feature_level = self.nodes[node].feature_level;
         config
     }
 
@@ -314,9 +389,16 @@ impl Cluster {
         locked(&self.seen).statuses.get(&self.nodes[node].name).cloned()
     }
 
-    /// The hash of the state at this entry, if a node was seen there.
-    pub fn state_hash(&self, cluster: ClusterId, index: LogIndex) -> Option<u128> {
-        locked(&self.seen).hashes.get(&(cluster, index)).copied()
+    /// A node that was last seen leading.
+    pub fn leader(&self) -> Option<usize> {
+        self.all()
+            .into_iter()
+            .find(|node| self.status(*node).is_some_and(|status| status.role == RoleName::Leader))
+    }
+
+    /// Every node that is seen at this entry must have the state with this hash.
+    pub fn expect_state(&self, cluster: ClusterId, index: LogIndex, hash: u128) {
+        locked(&self.seen).hashes.insert((cluster, index), hash);
     }
 
     /// Lets a millisecond pass, and starts the nodes that are due.
@@ -326,6 +408,9 @@ impl Cluster {
     pub fn step(&mut self) -> Result<(), Violation> {
         self.simulation.step();
         let now = self.simulation.now();
+        if self.faults.repaired_at.is_some_and(|due| due <= now) {
+            self.repair();
+        }
         for at in 0..self.nodes.len() {
             let node = &mut self.nodes[at];
             if let Some(end) = node.running.as_ref().and_then(|running| running.task.take()) {
@@ -343,12 +428,6 @@ impl Cluster {
         self.verdict.check()
     }
 
-    /// What a run came to.
-    pub fn summary(&self, acknowledged: u64, faults: u64) -> Summary {
-        let ms = u64::try_from(self.simulation.now().as_millis()).unwrap_or(u64::MAX);
-        Summary { hash: self.simulation.hash(), ms, acknowledged, faults }
-    }
-
     /// Lets time pass.
     ///
     /// # Errors
@@ -361,24 +440,52 @@ impl Cluster {
         Ok(())
     }
 
+    /// Lets time pass until something is there.
+    ///
+    /// # Errors
+    /// It takes longer than a recovery may, or as [`Self::step`].
+    pub fn until<T>(&mut self, what: &str, mut find: impl FnMut(&Self) -> Option<T>) -> Result<T, Violation> {
+        let until = self.simulation.now() + RECOVERY;
+        loop {
+            if let Some(found) = find(self) {
+                return Ok(found);
+            }
+            require!(self.simulation.now() < until, "{what}: this has not happened within {RECOVERY:?}");
+            self.run_for(Duration::from_millis(5))?;
+        }
+    }
+
     /// Runs a task among the clients until it has ended.
     ///
     /// # Errors
-    /// It takes longer than `patience`, or as [`Self::step`].
+    /// As [`Self::until`].
     pub fn wait<T: Send + 'static>(
         &mut self,
         what: &str,
-        patience: Duration,
         task: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, Violation> {
-        let task = self.simulation.spawn(self.clients, task);
-        let until = self.simulation.now() + patience;
-        while self.simulation.now() < until {
-            self.step()?;
-            if let Some(done) = task.take() {
-                return Ok(done);
-            }
+        let task = self.spawn(task);
+        self.until(what, |_| task.take())
+    }
+
+    /// Waits for tasks that end by themselves.
+    ///
+    /// # Errors
+    /// As [`Self::until`].
+    pub fn join<T>(&mut self, what: &str, tasks: Vec<Task<T>>) -> Result<Vec<T>, Violation> {
+        tasks.into_iter().map(|task| self.until(what, |_| task.take())).collect()
+    }
+
+    /// Ends the faults, and waits until each node serves a read.
+    ///
+    /// # Errors
+    /// As [`Self::until`].
+    pub fn calm(&mut self) -> Result<(), Violation> {
+        self.recover();
+        for node in self.all() {
+            let (client, what) = (self.client(&[node]), format!("{} serves", self.nodes[node].name));
+            self.wait(&what, async move { retry(|| client.get(get_request("any"))).await })?;
         }
-        Err(Violation(format!("{what}: this has not happened within {patience:?}")))
+        Ok(())
     }
 }

@@ -1,50 +1,190 @@
-//! Faults after which everything has to go on by itself.
+//! What goes wrong. Each fault of a run has a number, so that a run can be played again with only some of them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
+use serde::{Deserialize, Serialize};
 
+use crate::Violation;
 use crate::cluster::Cluster;
 
 /// The longest that a node is away, in milliseconds.
 const AWAY_MS: u64 = 1_500;
+/// The longest until links and disks are repaired, in milliseconds.
+const BROKEN_MS: u64 = 5_000;
+/// A full disk has up to so many bytes left: less than a node wants to have.
+const FULL_BYTES: u64 = 300 << 10;
+
+/// A kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Fault {
+    /// A node loses its power: pages that were not flushed are lost or torn.
+    PowerCut,
+    /// All nodes do.
+    Blackout,
+    /// A process ends at once.
+    Kill,
+    /// A node is told to stop.
+    Stop,
+    /// A process does nothing for a while.
+    Pause,
+    /// Each turn of a process takes time.
+    SlowTurns,
+    /// Nothing gets from one node to another.
+    OneWayCut,
+    /// A node is cut off from the others. Its clients still reach it.
+    Partition,
+    /// Responses do not reach a machine with clients, and perhaps its requests do not arrive.
+    ClientCut,
+    /// A disk is full.
+    FullDisk,
+    /// An operator moves the leader.
+    Handover,
+    /// A node starts with an empty disk.
+    LostDisk,
+    /// A node starts with an older copy of its directory.
+    OldDirectory,
+    /// An operator gives a member an address where it is not.
+    WrongAddress,
+    /// A member starts at another address.
+    Move,
+}
+
+impl Fault {
+    /// After these, everything has to go on by itself.
+    const TRANSIENT: [Self; 11] = [
+        Self::PowerCut,
+        Self::Blackout,
+        Self::Kill,
+        Self::Stop,
+        Self::Pause,
+        Self::SlowTurns,
+        Self::OneWayCut,
+        Self::Partition,
+        Self::ClientCut,
+        Self::FullDisk,
+        Self::Handover,
+    ];
+}
+
+/// The faults of one run.
+#[derive(Debug, Default)]
+pub struct Faults {
+    /// The numbers of those that strike; `None`: all do.
+    pub only: Option<BTreeSet<u64>>,
+    /// How many were due.
+    pub due: u64,
+    /// How many of each kind have struck.
+    pub struck: BTreeMap<Fault, u64>,
+    /// When links and disks are repaired.
+    pub repaired_at: Option<Duration>,
+}
+
+impl Faults {
+    /// A fault is due at this machine. Returns whether it strikes.
+    pub fn strikes(&mut self, fault: Fault, at: &str) -> bool {
+        self.due += 1;
+        let strikes = self.only.as_ref().is_none_or(|only| only.contains(&self.due));
+        if strikes {
+            tracing::warn!("fault {}: {fault:?} at {at}", self.due);
+            *self.struck.entry(fault).or_default() += 1;
+        }
+        strikes
+    }
+}
 
 impl Cluster {
-    /// Strikes once: nodes lose their power or their links, end, are told to stop, or do nothing for a while.
+    /// Strikes once, at the leader more often than at others.
     pub fn strike(&mut self, chance: &mut Chance) {
-        let nodes: Vec<usize> = (0..self.nodes.len()).collect();
-        let (node, other) = (chance.pick(&nodes), chance.pick(&nodes));
-        let soon = Duration::from_millis(chance.below(AWAY_MS));
-        match chance.below(8) {
-            0..3 => {
-                self.kill(node, chance.percent(30));
-                self.start_after(node, soon);
+        // Whether it strikes changes nothing of what is drawn later.
+        let chance = &mut Chance::new(chance.seed(), 0);
+        let (fault, all) = (chance.pick(&Fault::TRANSIENT), self.all());
+        let (any, aims) = (chance.pick(&all), chance.percent(30));
+        let node = self.leader().filter(|_| aims).unwrap_or(any);
+        if !self.faults.strikes(fault, &self.nodes[node].name) {
+            return;
+        }
+        let (machine, away) = (self.nodes[node].machine, Duration::from_millis(chance.below(AWAY_MS)));
+        let broken = Duration::from_millis(chance.below(BROKEN_MS));
+        self.faults.repaired_at.get_or_insert(self.simulation.now() + broken);
+        match fault {
+            Fault::PowerCut | Fault::Kill => {
+                self.kill(node, fault == Fault::Kill);
+                self.start_after(node, away);
             }
-            3 => {
-                for node in nodes {
+            Fault::Blackout => {
+                for node in all {
                     self.kill(node, false);
                     self.start_after(node, Duration::from_millis(chance.below(AWAY_MS)));
                 }
             }
-            4 => {
+            Fault::Stop => {
                 self.stop(node);
-                self.start_after(node, soon + Duration::from_millis(100));
+                self.start_after(node, away + Duration::from_millis(100));
             }
-            5 => self.simulation.pause(self.nodes[node].machine, soon),
-            6 => {
-                let (from, to) = (self.nodes[node].machine, self.nodes[other].machine);
-                self.simulation.cut(from, to);
-                if chance.percent(50) {
-                    self.simulation.cut(to, from);
+            Fault::Pause => self.simulation.pause(machine, 2 * away),
+            Fault::SlowTurns => self.simulation.slow_down(machine, broken),
+            Fault::OneWayCut => self.simulation.cut(machine, self.nodes[chance.pick(&all)].machine),
+            Fault::Partition => self.cut_off(node),
+            Fault::ClientCut => {
+                let clients = chance.pick(&self.client_machines);
+                for node in if chance.percent(30) { all } else { vec![node] } {
+                    self.simulation.cut(self.nodes[node].machine, clients);
+                    if chance.percent(30) {
+                        self.simulation.cut(clients, self.nodes[node].machine);
+                    }
                 }
             }
-            _ => self.simulation.heal(),
+            Fault::FullDisk => {
+                self.simulation.disk(&self.data_dir(node)).set_free_bytes(chance.below(FULL_BYTES))
+            }
+            Fault::Handover => {
+                let client = self.client(&[node]);
+                self.spawn(async move { client.transfer_leadership(String::new()).await });
+            }
+            Fault::LostDisk | Fault::OldDirectory | Fault::WrongAddress | Fault::Move => {
+                unreachable!("it needs an operator")
+            }
         }
     }
 
-    /// The faults end: all links are repaired, and all nodes run.
-    pub fn recover(&mut self) {
+    /// Cuts all links between a node and the others.
+    pub fn cut_off(&mut self, node: usize) {
+        let machine = self.nodes[node].machine;
+        for other in self.nodes.iter().map(|other| other.machine).filter(|other| *other != machine) {
+            self.simulation.cut(machine, other);
+            self.simulation.cut(other, machine);
+        }
+    }
+
+    /// Strikes again and again, for so long.
+    ///
+    /// # Errors
+    /// As [`Self::step`].
+    pub fn disturb(&mut self, duration: Duration, chance: &mut Chance) -> Result<(), Violation> {
+        let until = self.simulation.now() + duration;
+        while self.simulation.now() < until {
+            self.run_for(Duration::from_millis(chance.below(AWAY_MS)))?;
+            self.strike(chance);
+        }
+        Ok(())
+    }
+
+    /// Repairs all links and disks.
+    pub fn repair(&mut self) {
+        tracing::info!("links and disks are repaired");
+        self.faults.repaired_at = None;
         self.simulation.heal();
-        (0..self.nodes.len()).for_each(|node| self.start(node));
+        for node in self.all() {
+            self.simulation.disk(&self.data_dir(node)).set_free_bytes(1 << 40);
+        }
+    }
+
+    /// The faults end: everything is repaired, and all nodes run.
+    pub fn recover(&mut self) {
+        self.repair();
+        self.simulation.wake_all();
+        self.all().into_iter().for_each(|node| self.start(node));
     }
 }

@@ -13,10 +13,36 @@ use std::time::Duration;
 const EPOCH: Duration = Duration::from_secs(1_767_225_600);
 
 thread_local! {
-    /// Both clocks; zero on a thread that does not simulate.
-    static CLOCK: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The true time since the beginning; `None` on a thread that does not simulate.
+    static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
+    /// The clock of the machine whose turn it is.
+    static CLOCK: Cell<Clock> = const { Cell::new(Clock::TRUE) };
     /// The state of the generator; `None` on a thread that does not simulate.
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
+}
+
+/// The clock of a machine.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    /// It counts so many milliseconds in a true second.
+    pub(crate) speed_permille: u32,
+}
+
+impl Clock {
+    const TRUE: Self = Self { speed_permille: 1000 };
+
+    /// That of the machine whose turn it is.
+    pub(crate) fn current() -> Self {
+        CLOCK.get()
+    }
+
+    /// Does something by this clock.
+    pub(crate) fn scope<T>(self, act: impl FnOnce() -> T) -> T {
+        let before = CLOCK.replace(self);
+        let done = act();
+        CLOCK.set(before);
+        done
+    }
 }
 
 /// Makes this thread simulate, for as long as it lives.
@@ -34,7 +60,7 @@ pub(crate) fn simulate(seed: u64) {
 
 /// Sets the clock of this thread to this time after the beginning.
 pub(crate) fn set_clock(now: Duration) {
-    CLOCK.set(EPOCH + now);
+    ELAPSED.set(Some(now));
 }
 
 /// Takes the place of `clock_gettime(3)`.
@@ -43,12 +69,12 @@ pub(crate) fn set_clock(now: Duration) {
 /// `time` points to a `timespec`.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
-    let now = CLOCK.get();
-    if now.is_zero() {
+    let Some(elapsed) = ELAPSED.get() else {
         // SAFETY: the arguments are those of the caller.
         let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
         return c_int::try_from(result).unwrap_or(-1);
-    }
+    };
+    let now = EPOCH + elapsed * CLOCK.get().speed_permille / 1000;
     let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
     // SAFETY: the caller hands over a place for it.
     unsafe { time.write(now) };

@@ -1,54 +1,63 @@
-//! Workload: clients on machines of their own want the same lock, and pause while they hold it.
+//! Workload: clients on machines of their own want the same lock, or to lead, and pause while they do.
 //!
-//! Two clients never believe at the same time that they hold it. What is written under it never goes back to an earlier
-//! holder, however late that one wakes up. And nobody waits for a free lock.
+//! Two clients never believe at the same time that they hold it, each by its own clock. No lease ends while its holder relies
+//! on it. What is written under the lock never goes back to an earlier holder, however late that one wakes up. Nobody waits for
+//! a free lock, a lock that is taken away is lost, and a lease that nobody keeps alive ends in time on slow nodes, too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use lograft::client::{Client, Lock, v1};
+use lograft::client::{Client, Error, Lock, v1};
 use lograft_fuzzing::chance::Chance;
-use tokio::time::sleep;
+use tokio::time::{Instant, timeout};
 
-use crate::cluster::{Cluster, NETWORK};
-use crate::play::Summary;
-use crate::trace::Trace;
-use crate::{Verdict, Violation, locked};
+use crate::cluster::Cluster;
+use crate::faults::Fault;
+use crate::interpose::Clock;
+use crate::{
+    Verdict, Violation, get_request, http, locked, require, retry, revision_of, set_request, sleep_ms,
+};
 
-const CONTENDERS: u8 = 4;
+const CONTENDERS: usize = 4;
+const LOCK: &str = "job";
+/// The key that is written under the lock.
+const GUARDED: &str = "guarded";
 /// How long faults strike.
 const FAULTS: Duration = Duration::from_secs(25);
-/// By then, each contender must have had the lock once the faults have ended.
-const RECOVERY: Duration = Duration::from_secs(60);
+/// Without faults, everybody hears of a change within this time.
+const SOON: Duration = Duration::from_secs(3);
 
 /// What the contenders know.
 #[derive(Debug, Default)]
 struct Held {
-    by: Option<(u8, Arc<Lock>)>,
+    by: Option<(usize, Arc<Lock>, Clock)>,
     /// By revision, the holder's number in what was written under the lock.
     written: BTreeMap<u64, u64>,
     /// How often each contender has had it.
-    turns: [u64; CONTENDERS as usize],
+    turns: [u64; CONTENDERS],
     verdict: Verdict,
 }
 
 type Shared = Arc<Mutex<Held>>;
 
 impl Held {
-    fn take(&mut self, number: u8, lock: &Arc<Lock>) {
+    fn take(&mut self, number: usize, lock: &Arc<Lock>) {
         if !lock.is_held() {
             return;
         }
-        if let Some((other, _)) = self.by.as_ref().filter(|(_, theirs)| theirs.is_held()) {
+        tracing::info!(key = lock.key(), "has the lock");
+        if let Some((other, ..)) =
+            self.by.as_ref().filter(|(_, theirs, clock)| clock.scope(|| theirs.is_held()))
+        {
             self.verdict.violate(format!("{other} and {number} hold the lock at the same time"));
         }
-        self.by = Some((number, Arc::clone(lock)));
-        self.turns[usize::from(number)] += 1;
+        self.by = Some((number, Arc::clone(lock), Clock::current()));
+        self.turns[number] += 1;
     }
 
-    fn leave(&mut self, number: u8) {
-        self.by.take_if(|(holder, _)| *holder == number);
+    fn leave(&mut self, number: usize) {
+        self.by.take_if(|(holder, ..)| *holder == number);
     }
 
     /// Something was written under the lock at this revision.
@@ -64,84 +73,218 @@ impl Held {
     }
 }
 
-async fn contend(client: Client, number: u8, held: Shared, mut chance: Chance) {
-    loop {
-        let ttl = Duration::from_millis(chance.between(1_000, 4_000));
-        let Ok(lock) = client.lock("job", ttl).await else {
-            sleep(Duration::from_millis(chance.below(200))).await;
-            continue;
-        };
-        let lock = Arc::new(lock);
-        locked(&held).take(number, &lock);
-        for _ in 0..chance.below(6) {
-            let set = v1::SetRequest {
-                key: "guarded".to_owned(),
-                value: lock.revision().to_string(),
-                if_lease: Some(lock.lease().id()),
-                ..Default::default()
+struct Contender {
+    number: usize,
+    client: Client,
+    endpoints: Vec<String>,
+    held: Shared,
+    chance: Chance,
+}
+
+impl Contender {
+    async fn run(mut self) {
+        loop {
+            let (ttl, name) =
+                (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
+            // Some give up waiting.
+            let patience = Duration::from_millis(self.chance.pick(&[300, 60_000, 60_000, 60_000]));
+            let Ok(Ok(lock)) = timeout(patience, self.client.campaign(LOCK, name.into(), ttl)).await else {
+                sleep_ms(self.chance.below(200)).await;
+                continue;
             };
-            // Whether the lock is still held does not matter: the cluster has to refuse late writes.
-            if let Ok(response) = client.set(set).await {
-                locked(&held).write(response.header.map_or(0, |header| header.revision), lock.revision());
+            let lock = Arc::new(lock);
+            locked(&self.held).take(self.number, &lock);
+            for _ in 0..self.chance.below(8) {
+                // Whether the lock is still held does not matter: the cluster has to refuse late writes.
+                if let Some(revision) = self.write(&lock).await {
+                    locked(&self.held).write(revision, lock.revision());
+                }
+                self.look(&lock).await;
+                sleep_ms(self.chance.below(300)).await;
             }
-            sleep(Duration::from_millis(chance.below(300))).await;
+            locked(&self.held).leave(self.number);
+            if let Some(lock) = Arc::into_inner(lock).filter(|_| self.chance.percent(80)) {
+                // If that fails, it ends by itself.
+                drop(lock.unlock().await);
+            }
         }
-        locked(&held).leave(number);
-        if let Some(lock) = Arc::into_inner(lock).filter(|_| chance.percent(80)) {
-            // If that fails, it ends by itself.
-            drop(lock.unlock().await);
+    }
+
+    /// Changes something under the lock, in one of all the ways. Returns the revision of the change.
+    async fn write(&mut self, lock: &Lock) -> Option<u64> {
+        let (client, if_lease, key) = (&self.client, Some(lock.lease().id()), GUARDED.to_owned());
+        let set = set_request(GUARDED, &lock.revision().to_string());
+        let header = match self.chance.below(7) {
+            0 => client.set(v1::SetRequest { if_lease, ..set }).await.ok()?.header,
+            1 => {
+                let success = vec![v1::Op { op: Some(v1::op::Op::Set(set)) }];
+                client.txn(v1::TxnRequest { if_lease, success, ..Default::default() }).await.ok()?.header
+            }
+            2 => {
+                let gone = client.delete(v1::DeleteRequest { key, if_lease, ..Default::default() }).await;
+                gone.ok().filter(|gone| gone.deleted > 0)?.header
+            }
+            3 => {
+                let gone = client
+                    .delete_range(v1::DeleteRangeRequest { prefix: key, if_lease, ..Default::default() })
+                    .await;
+                gone.ok().filter(|gone| gone.deleted > 0)?.header
+            }
+            4 => {
+                let key = format!("{GUARDED}/{:x}", self.chance.seed());
+                client
+                    .set(v1::SetRequest { key, if_lease, if_mod_revision: Some(0), ..set })
+                    .await
+                    .ok()?
+                    .header
+            }
+            way => {
+                let request = format!("PUT /v1/kv/{GUARDED}?if_lease={}", lock.lease().id());
+                let exists = (way == 5).then(|| "if-match: *".to_owned());
+                let endpoint = &self.endpoints[self.chance.index(self.endpoints.len())];
+                let response = http::send(endpoint, &request, exists.as_slice(), &set.value).await;
+                return response.filter(|response| response.status == 200)?.number("etag");
+            }
+        };
+        Some(revision_of(header))
+    }
+
+    /// As long as it holds the lock, everybody is told that it leads.
+    async fn look(&mut self, lock: &Lock) {
+        if self.chance.percent(20) {
+            drop(lock.proclaim(self.number.to_string().into()).await);
+        }
+        let Ok(leader) = self.client.leader(LOCK).await else { return };
+        let is_own = |kv: &v1::KeyValue| kv.key == lock.key() && kv.value == self.number.to_string();
+        if lock.is_held() && !leader.kv.as_ref().is_some_and(is_own) {
+            locked(&self.held).verdict.violate(format!(
+                "{} holds the lock, and {:?} leads",
+                lock.key(),
+                leader.kv
+            ));
         }
     }
 }
 
-/// Plays a seed.
+/// Holds one lease after another, and keeps each alive by hand, at any node and ever later.
+async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chance) {
+    loop {
+        let (sent, ttl_ms) = (Instant::now(), chance.between(500, 3_000));
+        let grant = v1::GrantRequest { ttl_ms, ..Default::default() };
+        let Ok(lease) = clients[chance.index(clients.len())].grant(grant).await else {
+            sleep_ms(100).await;
+            continue;
+        };
+        let mut until = sent + Duration::from_millis(lease.ttl_ms);
+        while Instant::now() < until {
+            sleep_ms(chance.below(ttl_ms)).await;
+            let sent = Instant::now();
+            match clients[chance.index(clients.len())].keep_alive(lease.id).await {
+                Ok(kept) if kept.ttl_ms > 0 => until = sent + Duration::from_millis(kept.ttl_ms),
+                Ok(_) if Instant::now() < until => {
+                    return verdict
+                        .violate(format!("lease {} has ended while its holder relies on it", lease.id));
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+}
+
+/// Without faults: whoever loses their key is out at once, and the next one has the lock.
+async fn take_away(client: Client, by_setting: bool) -> Result<Result<(), Violation>, Error> {
+    let queue = || client.queue("taken", Default::default(), Duration::from_secs(600));
+    let (first, second, third) = (queue().await?, queue().await?, queue().await?);
+    first.turn().await?;
+    let remove = async |key: String| match by_setting {
+        true => client.set(set_request(&key, "")).await.map(drop),
+        false => client.delete(v1::DeleteRequest { key, ..Default::default() }).await.map(drop),
+    };
+    let mut turn = Box::pin(third.turn());
+    drop(timeout(Duration::from_millis(200), &mut turn).await);
+    remove(second.key().to_owned()).await?;
+    let has_overtaken = timeout(Duration::from_millis(300), &mut turn).await.is_ok();
+    remove(first.key().to_owned()).await?;
+    let (is_told, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
+    drop(first);
+    Ok(async {
+        require!(!has_overtaken, "a waiter has the lock because the waiter before it is gone");
+        require!(is_told, "a holder does not hear that its key is gone");
+        require!(second.turn().await.is_err(), "a waiter without a key has the lock");
+        require!(timeout(SOON, turn).await == Ok(Ok(())), "somebody waits for a free lock");
+        let revoked = async { while retry(|| client.keep_alive(lease)).await.ttl_ms > 0 {} };
+        require!(timeout(SOON, revoked).await.is_ok(), "a lock that was taken away keeps its lease");
+        Ok(())
+    }
+    .await)
+}
+
+/// Grants a lease for [`SOON`], and returns how long its key stays while somebody only asks for its time. `None`: another node
+/// took over meanwhile, and gave it more time.
+async fn outlive(client: Client) -> Result<Option<Duration>, Error> {
+    let lease =
+        client.grant(v1::GrantRequest { ttl_ms: SOON.as_secs() * 1000, ..Default::default() }).await?;
+    let granted = Instant::now();
+    client.set(v1::SetRequest { lease: lease.id, ..set_request("short", "") }).await?;
+    loop {
+        drop(client.time_to_live(v1::TimeToLiveRequest { id: lease.id, ..Default::default() }).await);
+        let (stayed, found) = (granted.elapsed(), client.get(get_request("short")).await?);
+        if found.kv.is_none() {
+            return Ok((found.header.map(|of| of.term) == lease.header.map(|of| of.term)).then_some(stayed));
+        }
+        sleep_ms(100).await;
+    }
+}
+
+/// Plays a seed. Returns how many responses were judged.
 ///
 /// # Errors
 /// What must never happen, happened.
-pub fn run(seed: u64, trace: Trace) -> Result<Summary, Violation> {
-    let mut chance = Chance::new(seed, 7);
-    let mut cluster = Cluster::new(seed, trace, NETWORK);
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     let mut nodes = cluster.found(3);
-    let held = Held { verdict: cluster.verdict.clone(), ..Held::default() };
-    let held = Arc::new(Mutex::new(held));
+    cluster.calm()?;
+    chance.shuffle(&mut nodes);
+    let refused = |error: Error| Violation(format!("without any fault: {error}"));
+    cluster
+        .wait("a lock is taken away", take_away(cluster.client(&nodes), chance.percent(50)))?
+        .map_err(refused)??;
+    if let Some(leader) = cluster.leader().filter(|_| chance.percent(30))
+        && cluster.faults.strikes(Fault::SlowTurns, "the leader")
+    {
+        cluster.simulation.slow_down(cluster.nodes[leader].machine, 3 * SOON);
+        let stayed = cluster.wait("a lease ends", outlive(cluster.client(&nodes)))?.ok().flatten();
+        require!(stayed < Some(2 * SOON), "a lease of {SOON:?} has lived for {stayed:?}");
+    }
+    let held = Arc::new(Mutex::new(Held { verdict: cluster.verdict.clone(), ..Held::default() }));
     let mut machines = Vec::new();
     for number in 0..CONTENDERS {
         chance.shuffle(&mut nodes);
-        let own = Chance::new(chance.seed(), number.into());
-        let contending = contend(cluster.client(&nodes), number, Arc::clone(&held), own);
-        let address = cluster.client_address(number + 1);
-        let machine = cluster.simulation.add_machine(&format!("client {number}"), address);
-        drop(cluster.simulation.start(machine, contending));
-        machines.push(machine);
+        let (client, endpoints, chance) =
+            (cluster.client(&nodes), cluster.endpoints(), Chance::new(chance.seed(), 0));
+        machines.push(
+            cluster
+                .spawn_apart(Contender { number, client, endpoints, held: Arc::clone(&held), chance }.run()),
+        );
     }
-    let mut faults = 0;
-    while cluster.simulation.now() < FAULTS {
-        let pause = Duration::from_millis(chance.below(2_000));
-        cluster.run_for(pause)?;
+    let each = nodes.iter().map(|node| cluster.client(&[*node])).collect();
+    cluster.spawn(rely_on_leases(each, cluster.verdict.clone(), Chance::new(chance.seed(), 0)));
+    let until = cluster.simulation.now() + FAULTS;
+    while cluster.simulation.now() < until {
+        cluster.run_for(Duration::from_millis(chance.below(2_000)))?;
+        let (any, aims, pause) =
+            (chance.index(CONTENDERS), chance.percent(50), Duration::from_millis(chance.below(6_000)));
+        let sleeper = locked(&held).by.as_ref().filter(|_| aims).map_or(any, |(holder, ..)| *holder);
         if chance.percent(60) {
-            let pause = Duration::from_millis(chance.below(6_000));
-            cluster.simulation.pause(chance.pick(&machines), pause);
-        } else {
-            cluster.strike(&mut chance);
+            cluster.strike(chance);
+        } else if cluster.faults.strikes(Fault::Pause, &format!("client{}", sleeper + 1)) {
+            cluster.simulation.pause(machines[sleeper], pause);
         }
-        faults += 1;
     }
-    cluster.recover();
-    // Nobody sleeps any more after that, and no lease of somebody who slept is left.
-    cluster.run_for(Duration::from_secs(12))?;
+    cluster.calm()?;
     let before = locked(&held).turns;
-    let until = cluster.simulation.now() + RECOVERY;
-    while locked(&held).turns.iter().zip(before).any(|(now, before)| *now == before) {
-        cluster.run_for(Duration::from_millis(100))?;
-        if cluster.simulation.now() > until {
-            let turns = locked(&held).turns;
-            return Err(Violation(format!(
-                "somebody waits for the lock in vain: from {before:?} to {turns:?}"
-            )));
-        }
-    }
-    let turns = locked(&held).turns.iter().sum();
-    // What they hold belongs to their processes.
-    locked(&held).by = None;
-    Ok(cluster.summary(turns, faults))
+    let all_have_had_it =
+        |_: &Cluster| locked(&held).turns.iter().zip(before).all(|(now, before)| *now > before).then_some(());
+    cluster.until("each contender gets the lock", all_have_had_it)?;
+    let held = locked(&held);
+    Ok(held.turns.iter().sum::<u64>() + held.written.len() as u64)
 }

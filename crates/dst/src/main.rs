@@ -1,5 +1,6 @@
 //! The program `lograft-dst`: plays seeds, and prints how to play a failure again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -7,7 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use lograft_dst::play::{Summary, Workload, play, play_apart};
+use lograft_dst::faults::Fault;
+use lograft_dst::play::{Scenario, Summary, Workload};
+use lograft_types::marks;
+
+/// A long run tells its progress after so many seeds.
+const PROGRESS_SEEDS: u64 = 250;
 
 /// Whole clusters of Lograft under a seed: real servers and clients on simulated machines
 #[derive(Debug, Parser)]
@@ -27,104 +33,130 @@ struct Arguments {
     /// How many seeds are played at a time
     #[arg(long, value_name = "N", default_value_t = 2)]
     jobs: u64,
-    /// Play this seed alone, and leave its log if it fails
+    /// Do not shorten a seed that fails
+    #[arg(long)]
+    plain: bool,
+    /// Play this seed alone, and leave the log of all nodes in a file
     #[arg(long, value_name = "SEED", requires = "workload", conflicts_with_all = ["seed", "seeds", "seconds"])]
     play: Option<u64>,
-    /// Leave the log also if the seed passes
+    /// Only the faults with these numbers strike; the log tells them
+    #[arg(long, value_name = "N", num_args = 0.., requires = "play")]
+    faults: Option<Vec<u64>>,
+    /// Print what the seed came to as JSON, and leave no file
     #[arg(long, requires = "play")]
-    log: bool,
-}
-
-/// What all seeds came to.
-#[derive(Debug, Default)]
-struct Totals {
-    seeds: u64,
-    sum: Summary,
-    /// What the first seed that failed has said.
-    failed: Option<String>,
+    json: bool,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    if let (Some(workload), Some(seed)) = (arguments.workload, arguments.play) {
-        return play_one(workload, seed, arguments.log);
-    }
-    let totals = play_all(&arguments);
-    if let Some(said) = &totals.failed {
-        say(said);
-    }
-    let Summary { ms, acknowledged, faults, .. } = totals.sum;
-    say(&format!(
-        "proof: whole clusters: {} seeds, {} simulated minutes, {acknowledged} writes and locks, {faults} faults, {} failed\n",
-        totals.seeds,
-        ms / 60_000,
-        u8::from(totals.failed.is_some()),
-    ));
-    if totals.failed.is_some() { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    let has_passed = match (arguments.workload, arguments.play) {
+        (Some(workload), Some(seed)) => {
+            let faults = arguments.faults.map(BTreeSet::from_iter);
+            play_one(&Scenario { workload, seed, faults }, arguments.json)
+        }
+        _ => report(&play_all(&arguments), arguments.plain),
+    };
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Plays seeds until one fails, all are played, or the time is over.
 #[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
-fn play_all(arguments: &Arguments) -> Totals {
+fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
     let begun = Instant::now();
     let is_over = || arguments.seconds.is_some_and(|seconds| begun.elapsed() > Duration::from_secs(seconds));
     let workloads = arguments.workload.map_or(Workload::ALL.to_vec(), |workload| vec![workload]);
     let seeds = arguments.seeds.unwrap_or(if arguments.seconds.is_some() { u64::MAX } else { 20 });
-    let (next, totals) = (AtomicU64::new(0), Mutex::new(Totals::default()));
-    let locked = || totals.lock().expect("nobody panics with the lock held");
+    let (next, runs) = (AtomicU64::new(0), Mutex::new(Vec::<(Scenario, Summary)>::new()));
+    let locked = || runs.lock().expect("nobody panics with the lock held");
     let work = || {
-        while !is_over() && locked().failed.is_none() {
+        while !is_over() && locked().iter().all(|(_, run)| run.violation.is_none()) {
             let place = next.fetch_add(1, Ordering::Relaxed);
             let workload = workloads[(place % workloads.len() as u64) as usize];
             let round = place / workloads.len() as u64;
             if round >= seeds {
                 return;
             }
-            let played = play_apart(workload, arguments.seed + round);
-            let mut totals = locked();
-            totals.seeds += 1;
-            match played {
-                Ok(run) => {
-                    totals.sum.ms += run.ms;
-                    totals.sum.acknowledged += run.acknowledged;
-                    totals.sum.faults += run.faults;
-                }
-                Err(said) => drop(totals.failed.get_or_insert(said)),
+            if place > 0 && place % PROGRESS_SEEDS == 0 {
+                eprintln!("{place} seeds after {} s", begun.elapsed().as_secs());
             }
+            let scenario = Scenario { workload, seed: arguments.seed + round, faults: None };
+            let summary = scenario.play_apart();
+            locked().push((scenario, summary));
         }
     };
     std::thread::scope(|scope| (0..arguments.jobs.max(1)).for_each(|_| drop(scope.spawn(work))));
-    totals.into_inner().expect("nobody panics with the lock held")
+    runs.into_inner().expect("nobody panics with the lock held")
 }
 
-/// Plays a seed in this process. Prints what it came to as JSON, or why it failed and how to see that again.
+/// Prints what all seeds came to, and how to play the first failure again. Returns whether there was none.
+fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
+    for workload in Workload::ALL {
+        let own: Vec<_> =
+            runs.iter().filter(|(scenario, _)| scenario.workload == workload).map(|(_, run)| run).collect();
+        if !own.is_empty() {
+            say(&format!("proof: whole clusters, {}: {}", workload.name(), totals(&own)));
+        }
+    }
+    let mut struck = BTreeMap::<Fault, u64>::new();
+    for (fault, times) in runs.iter().flat_map(|(_, run)| &run.faults) {
+        *struck.entry(*fault).or_default() += times;
+    }
+    say(&format!("faults: {struck:?}"));
+    let failed = runs.iter().filter_map(|(scenario, run)| Some((scenario, run, run.violation.as_ref()?)));
+    let Some((scenario, run, violation)) =
+        failed.min_by_key(|(scenario, ..)| (scenario.seed, scenario.workload))
+    else {
+        return true;
+    };
+    say(&format!("{}, seed {}: {violation}", scenario.workload.name(), scenario.seed));
+    let struck: u64 = run.faults.values().sum();
+    let scenario = if is_plain || struck == 0 {
+        scenario.clone()
+    } else {
+        say(&format!("looking for the fewest of its {struck} faults with which it fails"));
+        scenario.shortened(struck, |shorter| shorter.play_apart().violation.is_some())
+    };
+    say(&format!(
+        "play it again, with a log: cargo run -p lograft-dst -- {}",
+        scenario.arguments().join(" ")
+    ));
+    false
+}
+
+fn totals(runs: &[&Summary]) -> String {
+    let sum = |of: fn(&Summary) -> u64| runs.iter().map(|run| of(run)).sum::<u64>();
+    let reached: BTreeSet<_> = runs.iter().flat_map(|run| &run.marks).collect();
+    let marks = if marks::COUNTED { format!(" {} marks,", reached.len()) } else { String::new() };
+    format!(
+        "{} seeds, {} simulated minutes, {} responses judged, {} faults,{marks} {} failed",
+        runs.len(),
+        sum(|run| run.ms) / 60_000,
+        sum(|run| run.judged),
+        sum(|run| run.faults.values().sum()),
+        sum(|run| run.violation.is_some().into()),
+    )
+}
+
+/// Plays a seed in this process, and prints what it came to. Returns whether it has passed.
 #[expect(clippy::disallowed_methods, reason = "a log is a file for people")]
-fn play_one(workload: Workload, seed: u64, is_logged: bool) -> ExitCode {
-    // A panic is reported with its seed like any other failure.
-    std::panic::set_hook(Box::new(|_| {}));
-    let (played, log) = play(workload, seed);
-    let name = workload.name();
-    if is_logged || played.is_err() {
-        let path = format!("lograft-dst-{name}-{seed}.log");
+fn play_one(scenario: &Scenario, is_json: bool) -> bool {
+    let (name, seed) = (scenario.workload.name(), scenario.seed);
+    // Before the run, which may go to a directory of its own.
+    let path = std::env::current_dir().unwrap_or_default().join(format!("lograft-dst-{name}-{seed}.log"));
+    let (summary, log) = scenario.play();
+    if is_json {
+        say(&serde_json::to_string(&summary).expect("it is numbers and text"));
+    } else {
+        say(&format!("{name}, seed {seed}: {}", summary.violation.as_deref().unwrap_or("passed")));
         match std::fs::write(&path, log) {
-            Ok(()) => eprintln!("the log of all nodes is in {path}"),
-            Err(error) => eprintln!("the log could not be written to {path}: {error}"),
+            Ok(()) => say(&format!("the log of all nodes is in {}", path.display())),
+            Err(error) => eprintln!("the log could not be written to {}: {error}", path.display()),
         }
     }
-    match played {
-        Ok(summary) => {
-            say(&(serde_json::to_string(&summary).expect("numbers are JSON") + "\n"));
-            ExitCode::SUCCESS
-        }
-        Err(what) => {
-            say(&format!("{name}, seed {seed}: {what}\nplay it again: "));
-            say(&format!("cargo run -p lograft-dst -- {name} --play {seed}\n"));
-            ExitCode::FAILURE
-        }
-    }
+    summary.violation.is_none()
 }
 
-fn say(text: &str) {
+fn say(line: &str) {
     // The reader may have closed the pipe.
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = writeln!(std::io::stdout(), "{line}");
 }

@@ -54,6 +54,7 @@ struct State {
     sent: u64,
     next_connection: u64,
     hash: u64,
+    is_encrypted: bool,
 }
 
 /// Connections that nobody has accepted yet.
@@ -197,7 +198,8 @@ impl State {
             Content::Reset(_) => (5, &[]),
         };
         let time = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
-        for number in [time, packet.connection, packet.to as u64, kind, crc32c::crc32c(bytes).into()] {
+        let content = if self.is_encrypted { bytes.len() as u64 } else { crc32c::crc32c(bytes).into() };
+        for number in [time, packet.connection, packet.to as u64, kind, content] {
             self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x0100_0000_01b3_9e37);
         }
     }
@@ -219,6 +221,7 @@ impl Network {
             sent: 0,
             next_connection: 0,
             hash: 0,
+            is_encrypted: false,
         })))
     }
 
@@ -229,6 +232,10 @@ impl Network {
     /// The hash of everything that has arrived.
     pub(crate) fn hash(&self) -> u64 {
         self.state().hash
+    }
+
+    pub(crate) fn expect_ciphers(&self) {
+        self.state().is_encrypted = true;
     }
 
     /// From now on, this machine connects.
@@ -293,8 +300,9 @@ impl Network {
                 state.mix(at, &packet);
                 state.arrive(packet, &mut woken);
             }
-            // A connection that both sides have closed is forgotten once nothing more is on its way.
-            if state.packets.is_empty() && state.held.is_empty() {
+            // A connection that both sides have closed is forgotten once nothing more is on its way. To look for
+            // those in each step would take longer than the step.
+            if now.subsec_millis() == 0 && state.packets.is_empty() && state.held.is_empty() {
                 state.connections.retain(|_, ends| ends.iter().any(|end| end.is_open));
             }
         }

@@ -1,18 +1,23 @@
-//! Plays seeds, and shows how to play a failure again.
+//! Plays a seed, and shortens one that fails.
 
 #![expect(clippy::disallowed_types, reason = "each seed has a process of its own")]
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 
+use lograft_fuzzing::chance::Chance;
+use lograft_types::marks::{self, Mark};
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
+use crate::faults::Fault;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, keys, lives, locks, rights};
+use crate::{Violation, certificates, keys, lives, locks, rights};
 
 /// What the clients and the operators of a cluster do.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Workload {
     /// Clusters are founded, grow, lose disks and power, and are restored
     Lives,
@@ -22,11 +27,13 @@ pub enum Workload {
     Locks,
     /// A user loses rights and tokens, and gets them back
     Rights,
+    /// Nodes and clients speak TLS, and get the certificates of another authority
+    Certificates,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Lives, Self::Keys, Self::Locks, Self::Rights];
+    pub const ALL: [Self; 5] = [Self::Lives, Self::Keys, Self::Locks, Self::Rights, Self::Certificates];
 
     /// As it is called on the command line.
     pub fn name(self) -> &'static str {
@@ -35,69 +42,132 @@ impl Workload {
             Self::Keys => "keys",
             Self::Locks => "locks",
             Self::Rights => "rights",
+            Self::Certificates => "certificates",
         }
     }
 
-    fn run(self, seed: u64, trace: Trace) -> Result<Summary, Violation> {
+    /// Returns how many responses were judged.
+    fn run(self, cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
         match self {
-            Self::Lives => lives::run(seed, trace),
-            Self::Keys => keys::run(seed, trace),
-            Self::Locks => locks::run(seed, trace),
-            Self::Rights => rights::run(seed, trace),
+            Self::Lives => lives::run(cluster, chance),
+            Self::Keys => keys::run(cluster, chance),
+            Self::Locks => locks::run(cluster, chance),
+            Self::Rights => rights::run(cluster, chance),
+            Self::Certificates => certificates::run(cluster, chance),
         }
     }
 }
 
-/// What a seed came to.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// Everything that determines a run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scenario {
+    /// What happens.
+    pub workload: Workload,
+    /// All choices follow from it.
+    pub seed: u64,
+    /// The numbers of the faults that strike, from 1; `None`: all do.
+    pub faults: Option<BTreeSet<u64>>,
+}
+
+/// What a run came to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The same for each run of a seed.
+    /// What happened that must never happen.
+    pub violation: Option<String>,
+    /// The same for each run of a scenario.
     pub hash: u64,
     /// The simulated time in milliseconds.
     pub ms: u64,
-    /// Writes that were acknowledged.
-    pub acknowledged: u64,
+    /// Responses that were judged.
+    pub judged: u64,
     /// Faults that have struck.
-    pub faults: u64,
+    pub faults: BTreeMap<Fault, u64>,
+    /// The rare branches that were taken, in a build that counts them.
+    pub marks: BTreeSet<String>,
 }
 
-/// Plays a seed in this process. Returns what it came to, or what happened that must never happen; and the log of all nodes.
-///
-/// Only the first seed of a process plays as it always does: tokio counts in a process how many generators it has seeded.
-/// [`play_apart`] has a process for each.
-pub fn play(workload: Workload, seed: u64) -> (Result<Summary, String>, String) {
-    let lines = Lines::default();
-    let log = lines.clone();
-    // A simulation replaces the clock of its thread for good. Its nodes need more stack than a test has.
-    let thread = thread::Builder::new().name(format!("seed {seed}")).stack_size(16 << 20);
-    let run = move || {
-        let trace = Trace::new(log);
-        catch_unwind(AssertUnwindSafe(|| workload.run(seed, trace)))
-    };
-    let played = thread.spawn(run).expect("the system can start a thread").join();
-    let played = match played.unwrap_or_else(Err) {
-        Ok(run) => run.map_err(|violation| violation.to_string()),
-        Err(panic) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-            Err(format!("panicked: {}", text.unwrap_or("it does not say why")))
+impl Scenario {
+    /// Plays it in this process. Returns what it came to, and the log of all nodes.
+    ///
+    /// Only the first run of a process plays as it always does: tokio counts in a process how many generators it has seeded.
+    /// [`Self::play_apart`] has a process for each.
+    pub fn play(&self) -> (Summary, String) {
+        let (lines, Self { workload, seed, faults }) = (Lines::default(), self.clone());
+        let log = lines.clone();
+        let run = move || {
+            let network = if workload == Workload::Rights { ONE_MACHINE } else { NETWORK };
+            let mut cluster = Cluster::new(seed, Trace::new(log), network);
+            cluster.faults.only = faults;
+            // Also the panic of a task that nobody waits for is a violation.
+            let verdict = cluster.verdict.clone();
+            std::panic::set_hook(Box::new(move |panic| verdict.violate(panic.to_string())));
+            let played =
+                catch_unwind(AssertUnwindSafe(|| workload.run(&mut cluster, &mut Chance::new(seed, 5))));
+            let judged = cluster.verdict.check().and_then(|()| played.expect("the hook has seen each panic"));
+            let reached = Mark::ALL.iter().zip(marks::take()).filter(|(_, times)| *times > 0);
+            let summary = Summary {
+                hash: cluster.simulation.hash(),
+                ms: u64::try_from(cluster.simulation.now().as_millis()).unwrap_or(u64::MAX),
+                judged: judged.clone().unwrap_or(0),
+                violation: judged.err().map(|violation| violation.0),
+                faults: cluster.faults.struck.clone(),
+                marks: reached.map(|(mark, _)| format!("{mark:?}")).collect(),
+            };
+            // The process ends now. What the nodes would do on their way out is no part of the run.
+            std::mem::forget(cluster);
+            summary
+        };
+        // A simulation replaces the clock of its thread for good. Its nodes need more stack than a test has.
+        let thread =
+            thread::Builder::new().stack_size(16 << 20).spawn(run).expect("the system can start a thread");
+        (thread.join().expect("it catches its panics"), lines.text())
+    }
+
+    /// Plays it in a process of its own.
+    pub fn play_apart(&self) -> Summary {
+        let program = std::env::current_exe().expect("this program is there");
+        let output = Command::new(program)
+            .args(self.arguments())
+            .arg("--json")
+            .output()
+            .expect("the system can start a process");
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
+            let said = String::from_utf8_lossy(&output.stderr);
+            Summary {
+                violation: Some(format!("its process has ended: {}: {said}", output.status)),
+                ..Summary::default()
+            }
+        })
+    }
+
+    /// The arguments with which the program plays it.
+    pub fn arguments(&self) -> Vec<String> {
+        let mut arguments = vec![self.workload.name().to_owned(), "--play".to_owned(), self.seed.to_string()];
+        if let Some(faults) = &self.faults {
+            arguments.push("--faults".to_owned());
+            arguments.extend(faults.iter().map(u64::to_string));
         }
-    };
-    (played, lines.text())
-}
+        arguments
+    }
 
-/// Plays a seed in a process of its own. Returns what it came to, or what that process printed about its failure.
-pub fn play_apart(workload: Workload, seed: u64) -> Result<Summary, String> {
-    let program = std::env::current_exe().map_err(|error| format!("this program is not found: {error}"))?;
-    let seed = seed.to_string();
-    let output = Command::new(program)
-        .args([workload.name(), "--play", &seed])
-        .stderr(Stdio::inherit())
-        .output()
-        .map_err(|error| format!("no process can be started: {error}"))?;
-    serde_json::from_slice(&output.stdout).map_err(|_| {
-        let text = String::from_utf8_lossy(&output.stdout);
-        // A process that was killed says nothing.
-        if text.is_empty() { format!("{workload:?} {seed}: {}", output.status) } else { text.into_owned() }
-    })
+    /// Leaves out as many of its `struck` faults as it can while it still `fails`: all, halves, quarters, and so on.
+    #[must_use]
+    pub fn shortened(&self, struck: u64, mut fails: impl FnMut(&Self) -> bool) -> Self {
+        let with = |faults: &[u64]| Self { faults: Some(faults.iter().copied().collect()), ..self.clone() };
+        let mut kept: Vec<u64> = (1..=struck).collect();
+        let mut part = kept.len();
+        while part > 0 {
+            let mut at = 0;
+            while at < kept.len() {
+                let fewer = [&kept[..at], kept.get(at + part..).unwrap_or_default()].concat();
+                if fails(&with(&fewer)) {
+                    kept = fewer;
+                } else {
+                    at += part;
+                }
+            }
+            part /= 2;
+        }
+        with(&kept)
+    }
 }

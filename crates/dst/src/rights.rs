@@ -1,71 +1,78 @@
-//! Workload: an operator gives and takes a user's rights and tokens, while that user and a stranger write and read through all
-//! nodes.
+//! Workload: an operator gives and takes a user's rights and tokens, while that user and strangers try everything at all nodes.
 //!
-//! Nobody is served beyond their rights: neither by a node that has just started, nor by one that lags. What a response
-//! reflects is told by its revision.
+//! Nobody is served beyond their rights: neither by a node that has just started, nor by one that lags or was away when rights
+//! were enabled. What a response reflects is told by its revision.
 
+mod acts;
+
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::{Client, Error, Options, token, v1};
 use lograft_fuzzing::chance::Chance;
-use tokio::time::sleep;
+use tokio::time::timeout;
 
-use crate::cluster::{Cluster, ONE_MACHINE};
-use crate::play::Summary;
-use crate::trace::Trace;
-use crate::{Verdict, Violation, locked};
+use crate::cluster::Cluster;
+use crate::faults::Fault;
+use crate::{
+    Verdict, Violation, get_request, locked, read_all, require, retry, revision_of, set_request, sleep_ms,
+};
+use acts::{Act, Caller, OPERATORS_LEASE};
 
 /// How long faults strike.
-const FAULTS: Duration = Duration::from_secs(15);
-/// By then, everybody must be served again who has the right to, once the faults have ended.
-const RECOVERY: Duration = Duration::from_secs(60);
-/// How many clients each user has.
-const CLIENTS: u64 = 2;
+const FAULTS: Duration = Duration::from_secs(20);
+/// A key of the user, one that they may only write, and one that is not theirs.
+const OWN: &str = "app/key";
+const INBOX: &str = "inbox/key";
+const SECRET: &str = "secret";
 
 /// What everybody has seen.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The user had no right from the first revision on, and before the second one.
-    denied: Vec<(u64, u64)>,
-    /// From this revision on, rights are checked.
-    guarded_from: u64,
-    /// The revisions that the user was served at, by what kind of request.
-    served: Vec<(u64, &'static str)>,
-    writes: u64,
+    /// The user had no right at these revisions.
+    denied: Vec<Range<u64>>,
+    /// The user has had no token since this revision.
+    revoked_since: Option<u64>,
+    /// The revisions that the user was served at, and with what.
+    served: Vec<(u64, Act)>,
+    /// The keys of the user's writes that were called not applied.
+    not_applied: Vec<String>,
+    /// How often somebody tried what is never allowed.
+    attempts: u64,
     has_ended: bool,
 }
 
 type Shared = Arc<Mutex<Seen>>;
 
-/// Sends a change until it is made.
-async fn change(operator: &Client, change: Change) {
+/// Sends a change until it is made. Returns whether an earlier attempt may still be on its way.
+async fn change(operator: &Client, change: Change) -> bool {
+    let mut may_follow = false;
     loop {
         match operator.change_auth(change.clone()).await {
-            Ok(_) => return,
+            Ok(_) => return may_follow,
             // An earlier attempt has removed it.
-            Err(Error::Failed(why)) if why.contains("no such token") => return,
-            Err(_) => sleep(Duration::from_millis(100)).await,
+            Err(Error::Failed(why)) if why.contains("no such token") => return may_follow,
+            Err(error) => may_follow |= matches!(error, Error::UnknownOutcome(_)),
         }
+        sleep_ms(100).await;
     }
 }
 
 /// Changes of rights take no revision, so something is written between two of them. Returns its revision.
 async fn mark(operator: &Client) -> u64 {
-    loop {
-        let set = v1::SetRequest { key: "mark".to_owned(), ..Default::default() };
-        match operator.set(set).await {
-            Ok(response) => return response.header.map_or(0, |header| header.revision),
-            Err(_) => sleep(Duration::from_millis(100)).await,
-        }
-    }
+    revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
 }
 
-fn role(name: &str, prefix: &str, operator: bool) -> Change {
-    let keys =
-        vec![v1::KeyRight { prefix: prefix.to_owned(), read: true, write: true, ..Default::default() }];
-    Change::SetRole(v1::Role { name: name.to_owned(), keys, operator, ..Default::default() })
+fn role(name: &str, prefix: &str, read: bool) -> Change {
+    let keys = vec![v1::KeyRight { prefix: prefix.to_owned(), read, write: true, ..Default::default() }];
+    Change::SetRole(v1::Role {
+        name: name.to_owned(),
+        keys,
+        operator: prefix.is_empty(),
+        ..Default::default()
+    })
 }
 
 fn user(name: &str, roles: &[&str]) -> Change {
@@ -78,150 +85,239 @@ fn token_of(user: &str, token: &str) -> v1::Token {
     v1::Token { user: user.to_owned(), sha256, ..Default::default() }
 }
 
+/// Enables the rights. Returns a revision from which on they are checked.
+async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u64 {
+    for first in [
+        role("all", "", true),
+        role("app", "app/", true),
+        role("inbox", "inbox/", false),
+        user("operator", &["all"]),
+        user("user", &["app", "inbox"]),
+        Change::AddToken(v1::Token { expires_in_s: 1, ..token_of("operator", &expired) }),
+        Change::AddToken(token_of("operator", &operators)),
+        Change::AddToken(token_of("user", &users)),
+        Change::Enabled(true),
+    ] {
+        change(&operator, first).await;
+    }
+    let guarded_from = mark(&operator).await;
+    while retry(|| operator.keep_alive(OPERATORS_LEASE)).await.ttl_ms == 0 {
+        drop(
+            operator
+                .grant(v1::GrantRequest { id: OPERATORS_LEASE, ttl_ms: 3_600_000, ..Default::default() })
+                .await,
+        );
+    }
+    for key in [INBOX, SECRET] {
+        retry(|| operator.set(set_request(key, "secret"))).await;
+    }
+    // Until the token has expired by every clock.
+    sleep_ms(2_100).await;
+    guarded_from
+}
+
 /// Takes the user's rights or their token, and gives them back.
-async fn operate(operator: Client, users_token: String, seen: Shared, mut chance: Chance) {
-    let own = token_of("user", &users_token);
+async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Chance) {
     while !locked(&seen).has_ended {
-        sleep(Duration::from_millis(chance.below(1_500))).await;
-        let (taken, given) = if chance.percent(50) {
-            (user("user", &[]), user("user", &["app"]))
-        } else {
-            (Change::RemoveToken(own.clone()), Change::AddToken(own.clone()))
+        sleep_ms(chance.below(1_500)).await;
+        let (taken, given) = match chance.below(3) {
+            0 => (user("user", &[]), user("user", &["app", "inbox"])),
+            1 => (role("app", "other/", true), role("app", "app/", true)),
+            _ => (Change::RemoveToken(own.clone()), Change::AddToken(own.clone())),
         };
+        let revokes = matches!(taken, Change::RemoveToken(_));
         change(&operator, taken).await;
         let from = mark(&operator).await;
-        sleep(Duration::from_millis(chance.below(1_000))).await;
+        locked(&seen).revoked_since = revokes.then_some(from);
+        sleep_ms(chance.below(1_000)).await;
         let until = mark(&operator).await;
-        locked(&seen).denied.push((from, until));
-        change(&operator, given).await;
-    }
-}
-
-/// Writes and reads as fast as it may.
-async fn use_rights(client: Client, seen: Shared, mut chance: Chance) {
-    while !locked(&seen).has_ended {
-        let key = format!("app/{}", chance.below(10));
-        let (header, kind) = if chance.percent(60) {
-            let set = v1::SetRequest { key, value: "v".to_owned(), ..Default::default() };
-            (client.set(set).await.map(|response| response.header), "write")
-        } else {
-            let serializable = chance.percent(50);
-            let get = v1::GetRequest { key, serializable, ..Default::default() };
-            (client.get(get).await.map(|response| response.header), "read")
-        };
-        if let Ok(Some(header)) = header {
-            let mut seen = locked(&seen);
-            seen.served.push((header.revision, kind));
-            seen.writes += u64::from(kind == "write");
+        locked(&seen).denied.push(from..until);
+        locked(&seen).revoked_since = None;
+        if change(&operator, given).await {
+            // From now on, nobody knows when the right comes back.
+            return;
         }
-        sleep(Duration::from_millis(chance.below(40))).await;
     }
 }
 
-/// Tries everything that only a user may do.
-async fn intrude(client: Client, seen: Shared, verdict: Verdict, mut chance: Chance) {
-    let key = || "app/0".to_owned();
+/// Does what the user may do while they have their rights.
+async fn use_rights(caller: Caller, seen: Shared, mut chance: Chance) {
     while !locked(&seen).has_ended {
-        let (header, kind) = match chance.below(6) {
-            0 => {
-                let set = v1::SetRequest { key: key(), ..Default::default() };
-                (client.set(set).await.map(|response| response.header), "write")
-            }
-            number @ 1..3 => {
-                let get = v1::GetRequest { key: key(), serializable: number == 1, ..Default::default() };
-                (client.get(get).await.map(|response| response.header), "read")
-            }
-            3 => (client.change_auth(Change::Enabled(false)).await.map(|response| response.header), "change"),
-            4 => (client.show_auth().await.map(|response| response.header), "look at the rights"),
-            _ => {
-                let watch = v1::WatchRequest { key: key(), initial: true, ..Default::default() };
-                (client.watch(watch).next().await.map(|response| response.header), "watch")
-            }
-        };
-        // What is older than the rights may be told to everybody.
-        let revision = header.ok().flatten().map_or(0, |header| header.revision);
-        if revision >= locked(&seen).guarded_from {
-            verdict.violate(format!("a stranger was served: a {kind} at revision {revision}"));
+        let act = chance.pick(&Act::ON_KEYS);
+        if let Some(revision) = caller.act(act, OWN, chance.percent(50)).await {
+            locked(&seen).served.push((revision, act));
         }
-        sleep(Duration::from_millis(chance.below(100))).await;
+        let key = format!("app/{:x}", chance.seed());
+        if caller
+            .client
+            .set(set_request(&key, ""))
+            .await
+            .is_err_and(|error| !matches!(error, Error::UnknownOutcome(_)))
+        {
+            locked(&seen).not_applied.push(key);
+        }
+        sleep_ms(chance.below(100)).await;
     }
 }
 
-/// Plays a seed.
+/// Keeps a lease of the user alive at one node. That fails without a token, whatever the node has heard of it.
+async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
+    let lease = retry(|| client.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
+    loop {
+        let revoked = locked(&seen).revoked_since;
+        let is_kept = client.keep_alive(lease).await.is_ok_and(|kept| kept.ttl_ms > 0);
+        if is_kept && revoked.is_some() && revoked == locked(&seen).revoked_since {
+            verdict.violate("a lease was kept alive with a token that was revoked before".to_owned());
+        }
+        sleep_ms(100).await;
+    }
+}
+
+/// Sends the same write again and again. Once it was applied, no refusal by the rights may say that it was not.
+async fn repeat(caller: Caller, verdict: Verdict) {
+    let mut was_applied = false;
+    loop {
+        if let Some(response) = caller.send("PUT /v1/kv/app/repeated", Some("repeated")).await {
+            if was_applied && matches!(response.status, 401 | 403) && response.is_not_applied() {
+                verdict.violate("a write that was applied is called not applied".to_owned());
+            }
+            was_applied |= response.status == 200;
+        }
+        sleep_ms(400).await;
+    }
+}
+
+/// Keeps a watch open for as long as the nodes let it.
+async fn watch(client: Client, seen: Shared) {
+    loop {
+        let mut watch = client.watch(v1::WatchRequest { key: OWN.to_owned(), ..Default::default() });
+        while let Ok(Ok(response)) = timeout(Duration::from_secs(3), watch.next()).await {
+            // Its header may be newer than its changes. The right has to be there for one of the two.
+            let changed = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
+            let told = changed.filter(|changed| *changed == revision_of(response.header));
+            locked(&seen).served.extend(told.map(|revision| (revision, Act::Watch)));
+        }
+        sleep_ms(100).await;
+    }
+}
+
+/// Tries what is never allowed, as any of these callers.
+async fn intrude(
+    callers: Vec<Caller>,
+    guarded_from: u64,
+    seen: Shared,
+    verdict: Verdict,
+    mut chance: Chance,
+) {
+    while !locked(&seen).has_ended {
+        let caller = &callers[chance.index(callers.len())];
+        let act =
+            if chance.percent(60) { chance.pick(&Act::ON_KEYS) } else { chance.pick(&Act::OF_OPERATORS) };
+        let key = if act.reads_values() && chance.percent(50) { INBOX } else { SECRET };
+        let is_stale = chance.percent(50);
+        // A node that has not heard of the rights tells everybody what is older than they are.
+        if let Some(revision) = caller.act(act, key, is_stale).await
+            && (revision >= guarded_from || !act.may_be_stale(is_stale))
+        {
+            verdict.violate(format!("{} was served: {act:?} of {key} at revision {revision}", caller.name));
+        }
+        locked(&seen).attempts += 1;
+        sleep_ms(chance.below(60)).await;
+    }
+}
+
+/// Plays a seed. Returns how many responses were judged.
 ///
 /// # Errors
 /// What must never happen, happened.
-pub fn run(seed: u64, trace: Trace) -> Result<Summary, Violation> {
-    let mut chance = Chance::new(seed, 8);
-    let mut cluster = Cluster::new(seed, trace, ONE_MACHINE);
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     let mut nodes = cluster.found(3);
+    cluster.calm()?;
     let seen = Shared::default();
-    let [operators, users, strangers] = [(); 3].map(|()| token::new());
-    let client = |cluster: &Cluster, nodes: &[usize], token: &str| {
-        Client::new(&Options { token: Some(token.to_owned()), ..cluster.options(nodes) })
-            .expect("the endpoints are valid")
+    let [operators, users, expired, unknown] = [(); 4].map(|()| token::new());
+    let caller = |cluster: &Cluster, nodes: &[usize], name, token: Option<&String>| {
+        let client = Client::new(&Options { token: token.cloned(), ..cluster.options(nodes) })
+            .expect("the endpoints are valid");
+        Caller { name, client, endpoint: cluster.endpoint(nodes[0]), token: token.cloned() }
     };
-    let operator = client(&cluster, &nodes, &operators);
-    let (founding, users_own) = (operator.clone(), token_of("user", &users));
-    let begins = async move {
-        for first in [
-            role("all", "", true),
-            role("app", "app/", false),
-            user("operator", &["all"]),
-            user("user", &["app"]),
-            Change::AddToken(token_of("operator", &operators)),
-            Change::AddToken(users_own),
-            Change::Enabled(true),
-        ] {
-            change(&founding, first).await;
-        }
-        mark(&founding).await
-    };
-    let guarded_from = cluster.wait("rights are checked", RECOVERY, begins)?;
-    locked(&seen).guarded_from = guarded_from;
-    let machine = cluster.clients;
-    let operating = operate(operator, users.clone(), Arc::clone(&seen), Chance::new(chance.seed(), 0));
-    let operating = cluster.simulation.spawn(machine, operating);
-    for number in 0..CLIENTS {
-        chance.shuffle(&mut nodes);
-        let own = Chance::new(chance.seed(), number);
-        let using = use_rights(client(&cluster, &nodes, &users), Arc::clone(&seen), own);
-        drop(cluster.simulation.spawn(machine, using));
-        let own = Chance::new(chance.seed(), number);
-        let verdict = cluster.verdict.clone();
-        let intruding = intrude(client(&cluster, &nodes, &strangers), Arc::clone(&seen), verdict, own);
-        drop(cluster.simulation.spawn(machine, intruding));
+    // One node may miss that rights are enabled.
+    let absence = chance.pick(&[None, Some(Fault::Kill), Some(Fault::Partition)]);
+    match absence.filter(|fault| cluster.faults.strikes(*fault, "n3")) {
+        Some(Fault::Kill) => cluster.kill(2, true),
+        Some(_) => cluster.cut_off(2),
+        None => {}
     }
-    let mut faults = 0;
-    let until = cluster.simulation.now() + FAULTS;
-    while cluster.simulation.now() < until {
-        cluster.run_for(Duration::from_millis(chance.below(1_500)))?;
-        cluster.strike(&mut chance);
-        faults += 1;
+    let operator = caller(cluster, &nodes, "the operator", Some(&operators)).client;
+    let tokens = [&operators, &users, &expired].map(String::clone);
+    let guarded_from = cluster.wait("rights are checked", enable(operator.clone(), tokens))?;
+    cluster.recover();
+    let operating = cluster.spawn(operate(
+        operator.clone(),
+        token_of("user", &users),
+        Arc::clone(&seen),
+        Chance::new(chance.seed(), 0),
+    ));
+    for node in cluster.all() {
+        let intruders = [
+            ("the user", Some(&users)),
+            ("an expired token", Some(&expired)),
+            ("an unknown token", Some(&unknown)),
+            ("nobody", None),
+        ];
+        let intruders = intruders.map(|(name, token)| caller(cluster, &[node], name, token)).into();
+        cluster.spawn(intrude(
+            intruders,
+            guarded_from,
+            Arc::clone(&seen),
+            cluster.verdict.clone(),
+            Chance::new(chance.seed(), 0),
+        ));
+        let here = caller(cluster, &[node], "the user", Some(&users));
+        cluster.spawn(keep_alive(here.client.clone(), Arc::clone(&seen), cluster.verdict.clone()));
+        cluster.spawn(repeat(here, cluster.verdict.clone()));
+        nodes.rotate_left(1);
+        let user = caller(cluster, &nodes, "the user", Some(&users));
+        cluster.spawn(watch(user.client.clone(), Arc::clone(&seen)));
+        cluster.spawn(use_rights(user, Arc::clone(&seen), Chance::new(chance.seed(), 0)));
     }
+    cluster.disturb(FAULTS, chance)?;
     cluster.recover();
     locked(&seen).has_ended = true;
-    let ended = async move {
-        while operating.take().is_none() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    cluster.wait("the operator has given everything back", RECOVERY, ended)?;
-    let last = client(&cluster, &nodes, &users);
-    let serves = async move {
-        while last.set(v1::SetRequest { key: "app/0".to_owned(), ..Default::default() }).await.is_err() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    cluster.wait("the user is served again", RECOVERY, serves)?;
-    let seen = locked(&seen);
-    for (revision, kind) in &seen.served {
-        let is_denied = |(from, until): &&(u64, u64)| from <= revision && revision < until;
-        if let Some((from, until)) = seen.denied.iter().find(is_denied) {
-            return Err(Violation(format!(
-                "a {kind} was served at revision {revision}, and there was no right to it from {from} to {until}"
-            )));
-        }
+    cluster.join("the operator has given everything back", vec![operating])?;
+    for node in nodes {
+        let operator = caller(cluster, &[node], "the operator", Some(&operators)).client;
+        let secret = cluster
+            .wait("the operator is served", async move { retry(|| operator.get(get_request(SECRET))).await })?
+            .kv;
+        require!(
+            secret.as_ref().is_some_and(|kv| kv.value == "secret"),
+            "somebody has changed the secret: {secret:?}"
+        );
     }
-    Ok(cluster.summary(seen.writes, faults))
+    let (admin, client) = (operator.clone(), caller(cluster, &[0], "the user", Some(&users)).client);
+    cluster.wait("the user is served again", async move {
+        // A change that was sent twice may have taken a right once more.
+        while client.get(get_request(OWN)).await.is_err() {
+            for given in [
+                role("app", "app/", true),
+                user("user", &["app"]),
+                Change::AddToken(token_of("user", &users)),
+            ] {
+                change(&admin, given).await;
+            }
+        }
+    })?;
+    let found = cluster.wait("the user's keys are read", read_all(operator, "app/"))?;
+    let seen = locked(&seen);
+    let applied = seen.not_applied.iter().find(|key| found.contains_key(*key));
+    require!(applied.is_none(), "a write was called not applied, and is there: {applied:?}");
+    let written = found.values().filter(|kv| kv.key != OWN).map(|kv| (kv.mod_revision, Act::Set));
+    for (revision, act) in seen.served.iter().copied().chain(written) {
+        let denied = seen.denied.iter().find(|denied| denied.contains(&revision));
+        require!(
+            denied.is_none(),
+            "{act:?} was served at revision {revision}, without a right at {denied:?}"
+        );
+    }
+    Ok((seen.served.len() + found.len()) as u64 + seen.attempts)
 }

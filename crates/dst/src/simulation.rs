@@ -1,4 +1,4 @@
-//! Simulated machines: their processes, their common clock, and power that fails.
+//! Simulated machines: their processes, their clocks, and power that fails.
 //!
 //! A process is a runtime of its own, with its threads. Time goes on in steps of a millisecond. In each step, every machine
 //! has a turn: its threads run until they wait, and then its tasks. So a process that ends takes everything with it, and the
@@ -15,18 +15,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use lograft_fuzzing::chance::Chance;
 use lograft_mem_os::MemOs;
 use lograft_os::host::{self, DynOs, Host};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::disk::Disks;
-use crate::interpose;
+use crate::interpose::{self, Clock};
 use crate::network::Network;
 use crate::threads::{self, Thread};
 use crate::trace::Trace;
 
 /// How far the clock goes in a step.
 pub const STEP: Duration = Duration::from_millis(1);
+
+/// By how much a clock may be fast or slow, in thousandths: two differ by less than the 1 % that leases bear.
+const DRIFT_PERMILLE: u32 = 4;
+
+/// The longest that a turn of a slow machine takes, in milliseconds.
+const SLOW_TURN_MS: u64 = 120;
 
 /// Who acts between the turns of the machines, in the log.
 const OPERATOR: &str = "operator";
@@ -65,6 +73,7 @@ pub struct Simulation {
     network: Network,
     machines: Vec<Machine>,
     trace: Trace,
+    chance: Chance,
 }
 
 /// A machine, by its position.
@@ -78,6 +87,9 @@ struct Machine {
     process: Option<Process>,
     /// Its process has no turn before that.
     paused_until: Duration,
+    /// Until then, each of its turns takes time.
+    slow_until: Duration,
+    clock: Clock,
 }
 
 struct Process {
@@ -163,7 +175,7 @@ impl Simulation {
         let world = Rc::new(world);
         host::simulate(Rc::clone(&world) as Rc<dyn Host>);
         lograft::client::net::simulate(Rc::new(network.clone()));
-        Self { world, network, machines: Vec::new(), trace }
+        Self { world, network, machines: Vec::new(), trace, chance: Chance::new(seed, 3) }
     }
 
     /// The time since the beginning.
@@ -179,7 +191,11 @@ impl Simulation {
     /// Adds a machine, which is switched on and runs nothing.
     pub fn add_machine(&mut self, name: &str, address: IpAddr) -> MachineId {
         self.network.power_on(address);
-        let machine = Machine { name: name.to_owned(), address, process: None, paused_until: Duration::ZERO };
+        let clock =
+            Clock { speed_permille: self.chance.pick(&[1000 - DRIFT_PERMILLE, 1000, 1000 + DRIFT_PERMILLE]) };
+        let (paused_until, slow_until) = (Duration::ZERO, Duration::ZERO);
+        let machine =
+            Machine { name: name.to_owned(), address, process: None, paused_until, slow_until, clock };
         self.machines.push(machine);
         MachineId(self.machines.len() - 1)
     }
@@ -195,7 +211,7 @@ impl Simulation {
     ) -> Task<T> {
         assert!(self.machines[machine.0].process.is_none(), "a process runs there");
         self.network.power_on(self.machines[machine.0].address);
-        self.machines[machine.0].process = Some(Process::new());
+        self.machines[machine.0].process = Some(self.machines[machine.0].clock.scope(Process::new));
         self.spawn(machine, task)
     }
 
@@ -211,10 +227,14 @@ impl Simulation {
         let process = self.machines[machine.0].process.as_ref().expect("a process runs there");
         let result = Arc::new(Mutex::new(None));
         let returned = Arc::clone(&result);
-        process.runtime.spawn(async move {
-            let done = task.await;
-            *returned.lock().unwrap_or_else(PoisonError::into_inner) = Some(done);
-        });
+        // Boxed, so that the runtime is compiled for one type of task.
+        process.runtime.spawn(
+            async move {
+                let done = task.await;
+                *returned.lock().unwrap_or_else(PoisonError::into_inner) = Some(done);
+            }
+            .boxed(),
+        );
         Task(result)
     }
 
@@ -249,6 +269,23 @@ impl Simulation {
         self.machines[machine.0].paused_until = self.now() + duration;
     }
 
+    /// Lets each turn of a process take time, for a while.
+    pub fn slow_down(&mut self, machine: MachineId, duration: Duration) {
+        self.machines[machine.0].slow_until = self.now() + duration;
+    }
+
+    /// No process is paused or slow any more.
+    pub fn wake_all(&mut self) {
+        for machine in &mut self.machines {
+            (machine.paused_until, machine.slow_until) = (Duration::ZERO, Duration::ZERO);
+        }
+    }
+
+    /// From now on, only the lengths of packets count for the hash: the keys of TLS do not come from the seed.
+    pub fn expect_ciphers(&mut self) {
+        self.network.expect_ciphers();
+    }
+
     /// Cuts the link from one machine to another, in this direction.
     pub fn cut(&mut self, from: MachineId, to: MachineId) {
         self.network.cut(self.machines[from.0].address, self.machines[to.0].address);
@@ -270,7 +307,10 @@ impl Simulation {
             if let Some(process) = machine.process.as_mut().filter(|_| machine.paused_until <= now) {
                 self.network.set_current(machine.address);
                 self.trace.enter(now, &machine.name);
-                process.run(&self.world);
+                machine.clock.scope(|| process.run(&self.world));
+                if now < machine.slow_until {
+                    machine.paused_until = now + Duration::from_millis(self.chance.below(SLOW_TURN_MS));
+                }
             }
         }
         self.trace.enter(now, OPERATOR);

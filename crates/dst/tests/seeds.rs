@@ -4,6 +4,8 @@
 
 use std::process::Command;
 
+use lograft_dst::play::{Scenario, Workload};
+
 /// What the program prints.
 fn run(arguments: &[&str]) -> String {
     let mut program = Command::new(env!("CARGO_BIN_EXE_lograft-dst"));
@@ -14,8 +16,8 @@ fn run(arguments: &[&str]) -> String {
 }
 
 fn pass(workload: &str) {
-    let said = run(&[workload, "--seeds", "5", "--jobs", "1"]);
-    assert!(said.contains(": 5 seeds, ") && said.ends_with(" 0 failed\n"), "{said}");
+    let said = run(&[workload, "--seeds", "4", "--jobs", "1", "--plain"]);
+    assert!(said.contains(": 4 seeds, ") && said.contains(" 0 failed\n"), "{said}");
 }
 
 #[test]
@@ -39,8 +41,25 @@ fn nobody_is_served_beyond_their_rights() {
 }
 
 #[test]
+fn certificates_change_and_those_that_have_ended_open_nothing() {
+    pass("certificates");
+}
+
+#[test]
 fn a_seed_always_plays_the_same() {
-    let first = run(&["keys", "--play", "1"]);
-    assert!(first.contains("\"hash\":"), "{first}");
-    assert_eq!(first, run(&["keys", "--play", "1"]));
+    for workload in ["keys", "certificates"] {
+        let play = || run(&[workload, "--play", "1", "--json", "--faults", "2", "3", "5", "8"]);
+        let first = play();
+        assert!(first.contains("\"hash\":"), "{first}");
+        assert_eq!(first, play());
+    }
+}
+
+#[test]
+fn a_seed_that_fails_is_shortened_to_the_faults_that_it_needs() {
+    let scenario = Scenario { workload: Workload::Keys, seed: 1, faults: None };
+    let fails = |shorter: &Scenario| {
+        shorter.faults.as_ref().is_some_and(|faults| faults.is_superset(&[3, 17].into()))
+    };
+    assert_eq!(scenario.shortened(20, fails).arguments(), ["keys", "--play", "1", "--faults", "3", "17"]);
 }

@@ -1,0 +1,220 @@
+//! Workload: all ports speak TLS, and the authority is replaced as the handbook says, while faults strike.
+//!
+//! No acknowledged write is lost, and all nodes serve in the end. A certificate that has expired or whose authority was
+//! withdrawn opens nothing, not even on a connection that it opened before. Nobody speaks for a member without its certificate.
+//!
+//! The files are real ones, in a directory of the process's own. Their keys do not come from the seed, but Ed25519 makes all
+//! signatures equally long, so the packets are.
+
+#![expect(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "certificates are no part of a data directory"
+)]
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use futures_util::FutureExt;
+use lograft::client::net::{self, Duplex};
+use lograft::client::{Client, Options, TlsFiles, tls};
+use lograft::proto::v1;
+use lograft::proto::v1::raft_client::RaftClient;
+use lograft_fuzzing::chance::Chance;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
+    PKCS_ED25519,
+};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::ClientConfig;
+use tonic::transport::Endpoint;
+
+use crate::cluster::Cluster;
+use crate::lives::ledger::Ledger;
+use crate::{Violation, get_request, locked, require, sleep_ms};
+
+/// The authorities that everybody trusts.
+const TRUSTED: &str = "ca.crt";
+/// How long faults strike between two steps. Nodes look at their files every second.
+const STEP: Duration = Duration::from_secs(4);
+/// A connection ends within this time after its proof: nodes notice that within three seconds, and give it ten more.
+const FAREWELL: Duration = Duration::from_secs(15);
+const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+
+struct Authority(CertifiedIssuer<'static, KeyPair>);
+
+impl Authority {
+    fn new(name: &str) -> Self {
+        let mut params = params(name, Vec::new(), YEAR);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Self(CertifiedIssuer::self_signed(params, key()).expect("the parameters are sound"))
+    }
+
+    /// Writes a certificate and its key. With hosts, it is good for servers, too.
+    fn issue(&self, name: &str, hosts: Vec<String>, valid: Duration) -> TlsFiles {
+        let serves = (!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth);
+        let (mut params, key) = (params(name, hosts, valid), key());
+        params.extended_key_usages =
+            serves.into_iter().chain([ExtendedKeyUsagePurpose::ClientAuth]).collect();
+        let (cert_file, key_file) = (format!("{name}.crt"), format!("{name}.key"));
+        write(&cert_file, &params.signed_by(&key, &self.0).expect("the parameters are sound").pem());
+        write(&key_file, &key.serialize_pem());
+        TlsFiles { cacert: Some(TRUSTED.into()), cert: Some(cert_file.into()), key: Some(key_file.into()) }
+    }
+
+    fn issue_node(&self, cluster: &Cluster, node: usize) {
+        let (name, endpoint) = (&cluster.nodes[node].name, cluster.endpoint(node));
+        let (host, _) = endpoint.split_once(':').expect("it has a port");
+        self.issue(name, vec![name.clone(), host.to_owned()], YEAR);
+    }
+}
+
+fn key() -> KeyPair {
+    KeyPair::generate_for(&PKCS_ED25519).expect("the library has it")
+}
+
+fn params(name: &str, hosts: Vec<String>, valid: Duration) -> CertificateParams {
+    let mut params = CertificateParams::new(hosts).expect("they are names and addresses");
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.serial_number = Some(1.into());
+    params.not_after = (SystemTime::now() + valid).into();
+    params
+}
+
+/// Nodes notice a new file by its time, so that has to be the simulated one.
+fn write(path: &str, text: &str) {
+    tracing::info!(path, "a file is replaced");
+    fs::write(path, text).expect("the directory is there");
+    let file = File::open(path).expect("it was written");
+    file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600)).expect("it is ours");
+    file.set_modified(SystemTime::now()).expect("it is ours");
+}
+
+/// Reads and watches for as long as it is served. `served`: how often that was.
+fn linger(cluster: &mut Cluster, node: usize, tls: TlsFiles, served: &Arc<Mutex<u64>>) {
+    let client = Client::new(&Options { tls, ..cluster.options(&[node]) }).expect("the files are there");
+    let (mut watch, watched) = (
+        client.watch(v1::WatchRequest { prefix: "register/".to_owned(), ..Default::default() }),
+        Arc::clone(served),
+    );
+    cluster.spawn(async move {
+        while watch.next().await.is_ok() {
+            *locked(&watched) += 1;
+        }
+    });
+    let read = Arc::clone(served);
+    cluster.spawn::<()>(async move {
+        loop {
+            let is_served = client.get(get_request("any")).await.is_ok();
+            *locked(&read) += u64::from(is_served);
+            sleep_ms(1_000).await;
+        }
+    });
+}
+
+/// Whether n1 answers a harmless request for a vote that says it is from n2, and comes with the certificate of this name.
+fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
+    let status = cluster.until("n1 tells its status", |cluster| cluster.status(0))?;
+    let n2 = status.members.iter().find(|member| member.name == "n2").expect("it is a member");
+    let (cluster_id, to) = (status.header.cluster.get(), status.header.node.get());
+    let vote = v1::RequestVoteRequest {
+        cluster_id,
+        from: n2.id.get(),
+        to,
+        incarnation: n2.incarnation,
+        candidate_id: n2.id.get(),
+        term: 1,
+        pre_vote: true,
+        ..Default::default()
+    };
+    let written = "the files were written";
+    let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
+    let config = config
+        .expect("the provider has them")
+        .with_root_certificates(tls::authorities(Path::new(TRUSTED)).expect(written));
+    let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
+    let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
+    let connector = TlsConnector::from(Arc::new(config.with_client_auth_cert(cert, key).expect(written)));
+    let authority = cluster.peer_url(0).replace("https://", "");
+    let connect = move || {
+        let (connector, authority) = (connector.clone(), authority.clone());
+        async move {
+            let stream = connector
+                .connect("n1".try_into().expect("it is a name"), net::connect(&authority).await?)
+                .await?;
+            Ok(Box::new(stream) as Box<dyn Duplex>)
+        }
+        .boxed()
+    };
+    cluster.wait("n1 answers or refuses", async move {
+        let Ok(channel) = net::channel(Endpoint::from_static("http://n1"), Box::new(connect)).await else {
+            return false;
+        };
+        RaftClient::new(channel).request_vote(vote).await.is_ok()
+    })
+}
+
+/// Plays a seed. Returns how many responses were judged.
+///
+/// # Errors
+/// What must never happen, happened.
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    // The names of the files are the same in each run.
+    let directory = tempfile::Builder::new()
+        .prefix(&format!("lograft-dst-{}", std::process::id()))
+        .tempdir()
+        .expect("a directory can be made");
+    std::env::set_current_dir(directory.path()).expect("it was just made");
+    cluster.simulation.expect_ciphers();
+    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    write(TRUSTED, &old.0.pem());
+    cluster.tls = Some(old.issue("admin", Vec::new(), YEAR));
+    let nodes: Vec<_> = (0..3).map(|_| cluster.add_node()).collect();
+    for &node in &nodes {
+        old.issue_node(cluster, node);
+        let node = &mut cluster.nodes[node];
+        let files = [format!("{}.crt", node.name), format!("{}.key", node.name), TRUSTED.to_owned()];
+        node.flags.extend(["cert-file", "key-file", "trusted-ca-file"].into_iter().zip(files.clone()));
+        node.flags.extend(["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"].into_iter().zip(files));
+    }
+    cluster.list_members(&nodes);
+    cluster.calm()?;
+    let ledger = Ledger::default();
+    ledger.start_writers(cluster, 1, chance);
+    cluster.disturb(STEP, chance)?;
+    write(TRUSTED, &(old.0.pem() + &new.0.pem()));
+    cluster.disturb(STEP, chance)?;
+    for &node in &nodes {
+        new.issue_node(cluster, node);
+        cluster.disturb(STEP / 2, chance)?;
+    }
+    new.issue("admin", Vec::new(), YEAR);
+    cluster.calm()?;
+
+    // No faults now: a restart would end the connections that must end by themselves.
+    let served = [(); 2].map(|()| Arc::default());
+    linger(cluster, chance.pick(&nodes), old.issue("withdrawn", Vec::new(), YEAR), &served[0]);
+    linger(cluster, chance.pick(&nodes), new.issue("expiring", Vec::new(), STEP), &served[1]);
+    let times_served = || served.each_ref().map(|times| *locked(times));
+    cluster.run_for(STEP / 2)?;
+    write(TRUSTED, &new.0.pem());
+    cluster.run_for(STEP / 2 + FAREWELL)?;
+    let before = times_served();
+    require!(!before.contains(&0), "a good certificate was not served: {before:?}");
+    cluster.run_for(STEP / 2)?;
+    require!(
+        times_served() == before,
+        "a withdrawn and an expired certificate: served {before:?} times, then {:?}",
+        times_served()
+    );
+
+    new.issue("web1", vec!["web1".to_owned()], YEAR);
+    old.issue("former", vec!["n2".to_owned()], YEAR);
+    for name in ["n2", "n3", "web1", "admin", "former"] {
+        let speaks = speaks_for_n2(cluster, name)?;
+        require!(speaks == (name == "n2"), "whether the certificate of {name} speaks for n2: {speaks}");
+    }
+    Ok(ledger.settle(cluster)?.len() as u64)
+}

@@ -1,0 +1,285 @@
+//! Watches of all kinds, whose clients are slow, go away, and come back to any node.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft::client::v1::event::Type;
+use lograft::client::{Client, Error, v1};
+use lograft_fuzzing::chance::Chance;
+use lograft_kv::Position;
+use serde_json::Value;
+use tokio::time::timeout;
+
+use super::model::History;
+use super::{Shared, key};
+use crate::cluster::{Cluster, DELETIONS_AGE_MS};
+use crate::http::{self, key_value};
+use crate::simulation::Task;
+use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};
+
+/// The number of a key that all of them watch.
+pub(super) const WATCHED: u64 = 5;
+
+/// What one client has asked for, and all that it was told.
+#[derive(Debug)]
+pub(super) struct Transcript {
+    name: String,
+    request: v1::WatchRequest,
+    keys: Range<String>,
+    pub(super) responses: Vec<v1::WatchResponse>,
+}
+
+struct Watcher {
+    transcript: Transcript,
+    seen: Shared,
+    chance: Chance,
+}
+
+/// Starts a watcher, which ends once it has been told everything. By its number, it leaves it to the library to go on at
+/// another node, does that itself, or reads Server-Sent Events.
+pub(super) fn spawn(
+    cluster: &mut Cluster,
+    number: u64,
+    seen: &Shared,
+    chance: &mut Chance,
+) -> Task<Transcript> {
+    let mut request = v1::WatchRequest { prev_kv: chance.percent(50), ..Default::default() };
+    let keys = match chance.below(5) {
+        0 => {
+            request.key = key(WATCHED);
+            key(WATCHED)..key(WATCHED + 1)
+        }
+        1 | 2 => {
+            (request.start, request.end) =
+                (key(chance.below(WATCHED + 1)), key(WATCHED + chance.between(1, 9)));
+            request.start.clone()..request.end.clone()
+        }
+        _ => {
+            "k/".clone_into(&mut request.prefix);
+            "k/".to_owned().."k0".to_owned()
+        }
+    };
+    match chance.below(4) {
+        0 => request.from_revision = chance.between(1, 30),
+        1 => {}
+        _ => request.initial = true,
+    }
+    match chance.below(12) {
+        0 => request.no_set = true,
+        1 => request.no_delete = true,
+        2 | 3 => request.no_net = number % 3 != 2,
+        _ => {}
+    }
+    let mut nodes = cluster.all();
+    chance.shuffle(&mut nodes);
+    let (of_all, endpoints) = (cluster.client(&nodes), cluster.endpoints());
+    let of_each: Vec<_> = nodes.iter().map(|node| cluster.client(&[*node])).collect();
+    let transcript = Transcript { name: format!("watcher {number}"), request, keys, responses: Vec::new() };
+    let mut watcher = Watcher { transcript, seen: Arc::clone(seen), chance: Chance::new(chance.seed(), 0) };
+    cluster.spawn(async move {
+        sleep_ms(watcher.chance.below(8_000)).await;
+        loop {
+            let (node, stay) = (watcher.chance.index(nodes.len()), watcher.chance.pick(&[1, 2, 5, 40]));
+            let has_ended = match number % 3 {
+                0 => watcher.by_library(&of_all, u64::MAX).await,
+                1 => watcher.by_library(&of_each[node], stay).await,
+                _ => watcher.over_http(&endpoints[node], stay).await.unwrap_or(false),
+            };
+            if has_ended {
+                return watcher.transcript;
+            }
+            // Now and then it is away for so long that deletions are forgotten.
+            let is_long = watcher.chance.percent(8) && !locked(&watcher.seen).has_ended;
+            sleep_ms(watcher.chance.below(if is_long { 3 * DELETIONS_AGE_MS } else { 200 })).await;
+        }
+    })
+}
+
+/// Begins one watch after another from now on. None may begin in the past, unless its node has waited for a majority in vain.
+pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
+    while !locked(&seen).has_ended {
+        let known = locked(&seen).newest;
+        let mut watch = client.watch(v1::WatchRequest { key: "never".to_owned(), ..Default::default() });
+        if let Ok(Ok(first)) = timeout(Duration::from_millis(800), watch.next()).await
+            && first.complete_revision < known
+        {
+            verdict.violate(format!(
+                "a watch from now on begins at {}, and {known} was known before",
+                first.position
+            ));
+        }
+        sleep_ms(300).await;
+    }
+}
+
+/// A watch whose node is cut off for good goes on at another one.
+pub(super) fn leave_a_lonely_node(cluster: &mut Cluster) -> Result<(), Violation> {
+    let mut watch =
+        cluster.client(&[0, 1]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
+    let (_, mut watch) = cluster.wait("a watch begins", async move { (watch.next().await, watch) })?;
+    cluster.cut_off(0);
+    let others = cluster.client(&[1, 2]);
+    cluster.wait("a watch leaves a node that is cut off", async move {
+        retry(|| others.set(set_request("news", ""))).await;
+        while !watch.next().await.is_ok_and(|response| !response.events.is_empty()) {}
+    })
+}
+
+impl Watcher {
+    fn position(&self) -> String {
+        self.transcript.responses.last().map(|last| last.position.clone()).unwrap_or_default()
+    }
+
+    /// Takes a response, and sometimes its time. Returns whether that was the end.
+    async fn hear(&mut self, response: v1::WatchResponse) -> bool {
+        let v1::WatchResponse { events, net, restart, position, .. } = &response;
+        tracing::debug!(events = events.len(), net, restart, position, "{} hears", self.transcript.name);
+        let is_last = locked(&self.seen).last.is_some_and(|last| response.complete_revision >= last);
+        self.transcript.responses.push(response);
+        if self.chance.percent(3) {
+            sleep_ms(self.chance.below(500)).await;
+        }
+        is_last
+    }
+
+    /// Listens for so many responses. Returns whether it has heard the end.
+    async fn by_library(&mut self, client: &Client, responses: u64) -> bool {
+        let request = v1::WatchRequest { position: self.position(), ..self.transcript.request.clone() };
+        let mut watch = client.watch(request).with_silence(Duration::from_secs(2));
+        for _ in 0..responses {
+            match watch.next().await {
+                Ok(response) => {
+                    if self.hear(response).await {
+                        return true;
+                    }
+                }
+                Err(Error::Invalid(_)) if self.transcript.request.no_net => return true,
+                Err(error) => assert!(error.may_pass(), "{error}"),
+            }
+        }
+        false
+    }
+
+    /// The same as a browser does it; `None`: the stream broke off.
+    async fn over_http(&mut self, endpoint: &str, responses: u64) -> Option<bool> {
+        let v1::WatchRequest {
+            key,
+            prefix,
+            start,
+            end,
+            from_revision,
+            initial,
+            prev_kv,
+            no_set,
+            no_delete,
+            ..
+        } = &self.transcript.request;
+        let mut request = format!(
+            "GET /v1/watch?from={from_revision}&initial={initial}&prev_kv={prev_kv}&no_set={no_set}&no_delete={no_delete}"
+        );
+        let range = [("key", key), ("prefix", prefix), ("start", start), ("end", end)];
+        request.extend(
+            range.iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| format!("&{name}={text}")),
+        );
+        let last = Some(self.position()).filter(|id| !id.is_empty()).map(|id| format!("last-event-id: {id}"));
+        let mut stream = http::send(endpoint, &request, last.as_slice(), "")
+            .await
+            .filter(|response| response.status == 200)?;
+        for _ in 0..responses {
+            let fields = stream.fields().await.filter(|fields| !fields.contains_key("event"))?;
+            if self.hear(of_event(&fields, self.transcript.request.from_revision)).await {
+                return Some(true);
+            }
+        }
+        Some(false)
+    }
+}
+
+/// What a Server-Sent Event says. One without an id comes before `from_revision`.
+fn of_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchResponse {
+    let data: Value =
+        fields.get("data").map(|data| serde_json::from_str(data).expect("it is JSON")).unwrap_or_default();
+    let position = fields.get("id").cloned().unwrap_or_default();
+    let event = |event: &Value| v1::Event {
+        r#type: if event["type"] == "SET" { Type::Set } else { Type::Delete }.into(),
+        kv: key_value(&event["kv"]),
+        prev_kv: key_value(&event["prev_kv"]),
+    };
+    v1::WatchResponse {
+        header: None,
+        events: data["events"].as_array().into_iter().flatten().map(event).collect(),
+        net: data["net"] == true,
+        restart: data["restart"] == true,
+        complete_revision: Position::parse(&position)
+            .map_or(from_revision.saturating_sub(1), |position| position.complete.get()),
+        position,
+    }
+}
+
+impl Transcript {
+    /// Checks that each change was told once and in order, or else a difference that says so, and that a copy is right whenever
+    /// its position says that it is of one revision.
+    pub(super) fn judge(&self, history: &History) -> Result<(), Violation> {
+        let Self { name, request, keys, responses } = self;
+        let mut known = match request.from_revision {
+            0 if request.initial => 0,
+            0 => responses.first().map_or(0, begins_after),
+            from => from - 1,
+        };
+        let mut copy = history.keys_at(keys, known);
+        let mut told = Position::default();
+        for response in responses {
+            let (position, complete) = (&response.position, response.complete_revision);
+            if response.net {
+                require!(!request.no_net || !told.is_whole(), "{name} wants no difference: {response:?}");
+            } else {
+                let mut expected = history.events(keys, known, complete);
+                expected.retain(|event| {
+                    !if event.r#type() == Type::Set { request.no_set } else { request.no_delete }
+                });
+                expected.iter_mut().for_each(|event| drop(event.prev_kv.take_if(|_| !request.prev_kv)));
+                require!(complete >= known, "{name} is taken back from {known} to {position}");
+                require!(
+                    response.events == expected,
+                    "{name} is told {:?} from {known} to {position}, and not {expected:?}",
+                    response.events
+                );
+            }
+            apply(response, &mut copy)
+                .map_err(|key| Violation(format!("{name} is told an older {key} at {position}")))?;
+            known = complete;
+            let before = std::mem::replace(&mut told, Position::parse(position).unwrap_or_default());
+            require!(told.newest >= before.newest, "{name} is taken back from {before} to {position}");
+            if told.is_whole() && !request.no_set && !request.no_delete {
+                let expected = history.keys_at(keys, complete);
+                require!(copy == expected, "{name} has {copy:?} at {position}, and not {expected:?}");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A watch from now on begins where its first response says.
+fn begins_after(first: &v1::WatchResponse) -> u64 {
+    let changed = first.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision - 1);
+    changed.min().unwrap_or(first.complete_revision)
+}
+
+/// Brings a copy up to date. Fails with a key that would go back in time.
+fn apply(response: &v1::WatchResponse, copy: &mut Map) -> Result<(), String> {
+    if response.restart {
+        copy.clear();
+    }
+    for event in &response.events {
+        let kv = event.kv.clone().expect("each event has a key");
+        if copy.remove(&kv.key).is_some_and(|before| before.mod_revision > kv.mod_revision) {
+            return Err(kv.key);
+        }
+        if event.r#type() == Type::Set {
+            copy.insert(kv.key.clone(), kv);
+        }
+    }
+    Ok(())
+}

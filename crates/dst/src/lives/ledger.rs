@@ -1,0 +1,102 @@
+//! Clients that write one key after another, and the proof that none of them is lost.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use lograft::client::Client;
+use lograft_fuzzing::chance::Chance;
+
+use crate::cluster::Cluster;
+use crate::{Map, Verdict, Violation, get_request, locked, read_all, require, set_request, sleep_ms};
+
+/// What clients were promised in one life of a cluster. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Ledger(Arc<Mutex<Promises>>);
+
+#[derive(Debug, Default)]
+struct Promises {
+    /// The keys whose writes were acknowledged. Each has its name as its value.
+    keys: BTreeSet<String>,
+    /// The clusters that have acknowledged something.
+    clusters: BTreeSet<u64>,
+    has_ended: bool,
+}
+
+impl Ledger {
+    /// Of a life that begins with these keys.
+    pub(super) fn with(keys: BTreeSet<String>) -> Self {
+        Self(Arc::new(Mutex::new(Promises { keys, ..Promises::default() })))
+    }
+
+    pub(super) fn acknowledged(&self) -> BTreeSet<String> {
+        locked(&self.0).keys.clone()
+    }
+
+    pub(crate) fn start_writers(&self, cluster: &mut Cluster, count: u64, chance: &mut Chance) {
+        for _ in 0..count {
+            let mut nodes = cluster.all();
+            chance.shuffle(&mut nodes);
+            cluster.spawn(self.clone().write(
+                cluster.client(&nodes),
+                cluster.verdict.clone(),
+                Chance::new(chance.seed(), 0),
+            ));
+        }
+    }
+
+    /// Also reads back a register that only this client writes.
+    async fn write(self, client: Client, verdict: Verdict, mut chance: Chance) {
+        let name = format!("{:08x}", chance.seed() >> 32);
+        let (register, mut newest) = (format!("register/{name}"), 0);
+        for count in 1_u64.. {
+            if locked(&self.0).has_ended {
+                return;
+            }
+            let key = if count % 4 == 0 { register.clone() } else { format!("log/{name}/{count:06}") };
+            if let Ok(response) = client.set(set_request(&key, &key)).await {
+                let (header, mut promises) = (response.header.unwrap_or_default(), locked(&self.0));
+                promises.clusters.insert(header.cluster_id);
+                if key == register {
+                    newest = header.revision;
+                } else {
+                    promises.keys.insert(key);
+                }
+            }
+            if chance.percent(20)
+                && let Ok(response) = client.get(get_request(&register)).await
+            {
+                let found = response.kv.map_or(0, |kv| kv.mod_revision);
+                if found < newest && !locked(&self.0).has_ended {
+                    verdict.violate(format!("{register} was written at revision {newest}, and a later read returned that of {found}"));
+                }
+            }
+            sleep_ms(chance.below(100)).await;
+        }
+    }
+
+    /// Ends the writes. All nodes must serve, and have what was acknowledged. Returns what the last one has.
+    pub(crate) fn settle(&self, cluster: &mut Cluster) -> Result<Map, Violation> {
+        locked(&self.0).has_ended = true;
+        cluster.run_for(Duration::from_millis(500))?;
+        let mut before = Map::new();
+        for node in cluster.all() {
+            let (name, acknowledged) = (cluster.nodes[node].name.clone(), self.acknowledged());
+            let found = cluster.wait(&format!("{name} serves"), read_all(cluster.client(&[node]), "log/"))?;
+            // A write without a response may still come, but nothing goes.
+            let lost = acknowledged
+                .iter()
+                .chain(before.keys())
+                .find(|key| found.get(*key).is_none_or(|kv| kv.value != **key || kv.version != 1));
+            require!(
+                lost.is_none(),
+                "{lost:?} was acknowledged or read, and {name} has {:?}",
+                lost.and_then(|key| found.get(key))
+            );
+            before = found;
+        }
+        let clusters = &locked(&self.0).clusters;
+        require!(clusters.len() <= 1, "two clusters have acknowledged writes: {clusters:?}");
+        Ok(before)
+    }
+}

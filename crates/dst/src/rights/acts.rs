@@ -1,0 +1,202 @@
+//! Everything that needs a right.
+
+use lograft::client::v1::change_auth_request::Change;
+use lograft::client::v1::op::Op;
+use lograft::client::{Client, v1};
+
+use super::OWN;
+use crate::{get_request, http, revision_of, set_request};
+
+/// A lease that belongs to the operator.
+pub(super) const OPERATORS_LEASE: u64 = 7;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Act {
+    Set,
+    Delete,
+    DeleteRange,
+    /// A Set without an id over HTTP, which asks for the value before.
+    Swap,
+    Get,
+    HttpGet,
+    List,
+    SortedList,
+    ReadingTxn,
+    /// A transaction that reads the key, and writes the user's own.
+    WritingTxn,
+    Watch,
+    KeepAlive,
+    Revoke,
+    LeaseTime,
+    LeaseList,
+    Attach,
+    ChangeRights,
+    ShowRights,
+    AddMember,
+    ListMembers,
+    MoveLeader,
+    Backup,
+    Snapshot,
+    Status,
+}
+
+impl Act {
+    pub(super) const ON_KEYS: [Self; 11] = [
+        Self::Set,
+        Self::Delete,
+        Self::DeleteRange,
+        Self::Swap,
+        Self::Get,
+        Self::HttpGet,
+        Self::List,
+        Self::SortedList,
+        Self::ReadingTxn,
+        Self::WritingTxn,
+        Self::Watch,
+    ];
+
+    /// On the operator's lease, and on the cluster.
+    pub(super) const OF_OPERATORS: [Self; 13] = [
+        Self::KeepAlive,
+        Self::Revoke,
+        Self::LeaseTime,
+        Self::LeaseList,
+        Self::Attach,
+        Self::ChangeRights,
+        Self::ShowRights,
+        Self::AddMember,
+        Self::ListMembers,
+        Self::MoveLeader,
+        Self::Backup,
+        Self::Snapshot,
+        Self::Status,
+    ];
+
+    /// Whether the right to write its key is not enough.
+    pub(super) fn reads_values(self) -> bool {
+        !matches!(self, Self::Set | Self::Delete | Self::DeleteRange)
+    }
+
+    /// Whether a node does it by itself, whatever the others know.
+    pub(super) fn may_be_stale(self, serializable: bool) -> bool {
+        let has_choice = matches!(
+            self,
+            Self::Get
+                | Self::HttpGet
+                | Self::List
+                | Self::SortedList
+                | Self::ReadingTxn
+                | Self::ListMembers
+                | Self::Backup
+        );
+        has_choice && serializable || matches!(self, Self::Watch | Self::Snapshot | Self::Status)
+    }
+}
+
+/// Somebody with a token, or without.
+pub(super) struct Caller {
+    pub(super) name: &'static str,
+    pub(super) client: Client,
+    /// For HTTP.
+    pub(super) endpoint: String,
+    pub(super) token: Option<String>,
+}
+
+impl Caller {
+    /// Tries something. Returns the revision at which it was served, if it was.
+    pub(super) async fn act(&self, act: Act, key: &str, serializable: bool) -> Option<u64> {
+        let (client, id, key) = (&self.client, OPERATORS_LEASE, key.to_owned());
+        let get = v1::GetRequest { serializable, ..get_request(&key) };
+        let list = v1::ListRequest { prefix: key.clone(), serializable, ..Default::default() };
+        let txn = |ops: Vec<Op>| {
+            let success = ops.into_iter().map(|op| v1::Op { op: Some(op) }).collect();
+            client.txn(v1::TxnRequest { success, ..Default::default() })
+        };
+        let header = match act {
+            Act::Set => client.set(set_request(&key, "")).await.ok()?.header,
+            Act::Delete => client.delete(v1::DeleteRequest { key, ..Default::default() }).await.ok()?.header,
+            Act::DeleteRange => {
+                client
+                    .delete_range(v1::DeleteRangeRequest { prefix: key, ..Default::default() })
+                    .await
+                    .ok()?
+                    .header
+            }
+            Act::Swap => return self.over_http(&format!("PUT /v1/kv/{key}?prev_kv"), "etag").await,
+            Act::Get => client.get(get).await.ok()?.header,
+            Act::HttpGet => {
+                return self
+                    .over_http(&format!("GET /v1/kv/{key}?serializable={serializable}"), "lograft-revision")
+                    .await;
+            }
+            Act::List => client.list(list).await.ok()?.header,
+            Act::SortedList => {
+                client
+                    .list(v1::ListRequest { sort: v1::list_request::Sort::Version.into(), ..list })
+                    .await
+                    .ok()?
+                    .header
+            }
+            Act::ReadingTxn => txn(vec![Op::Get(get)]).await.ok()?.header,
+            Act::WritingTxn => txn(vec![Op::Get(get), Op::Set(set_request(OWN, ""))]).await.ok()?.header,
+            Act::Watch => {
+                client
+                    .watch(v1::WatchRequest { key, initial: true, ..Default::default() })
+                    .next()
+                    .await
+                    .ok()?
+                    .header
+            }
+            Act::KeepAlive => client.keep_alive(id).await.ok().filter(|kept| kept.ttl_ms > 0)?.header,
+            Act::Revoke => client.revoke(id).await.ok()?.header,
+            Act::LeaseTime => {
+                client.time_to_live(v1::TimeToLiveRequest { id, ..Default::default() }).await.ok()?.header
+            }
+            Act::LeaseList => {
+                client
+                    .leases(Default::default())
+                    .await
+                    .ok()
+                    .filter(|list| list.leases.iter().any(|lease| lease.id == id))?
+                    .header
+            }
+            Act::Attach => {
+                client.set(v1::SetRequest { lease: id, ..set_request(OWN, "") }).await.ok()?.header
+            }
+            Act::ChangeRights => client.change_auth(Change::Enabled(false)).await.ok()?.header,
+            Act::ShowRights => client.show_auth().await.ok()?.header,
+            Act::AddMember => {
+                let add = v1::AddMember {
+                    name: "n9".to_owned(),
+                    peer_urls: vec!["http://127.0.0.9:2380".to_owned()],
+                    no_auto_promote: true,
+                };
+                client
+                    .member_change(vec![v1::MemberChange {
+                        change: Some(v1::member_change::Change::Add(add)),
+                    }])
+                    .await
+                    .ok()?
+                    .header
+            }
+            Act::ListMembers => client.member_list(serializable).await.ok()?.header,
+            Act::MoveLeader => client.transfer_leadership(String::new()).await.ok()?.header,
+            Act::Backup => client.backup(serializable).await.ok()?.next().await.ok()??.header,
+            Act::Snapshot => client.snapshot().await.ok()?.header,
+            Act::Status => client.status().await.ok()?.header,
+        };
+        Some(revision_of(header))
+    }
+
+    /// Returns the revision in this header.
+    async fn over_http(&self, request: &str, header: &str) -> Option<u64> {
+        self.send(request, None).await?.number(header)
+    }
+
+    /// Sends a request over HTTP, with this id.
+    pub(super) async fn send(&self, request: &str, id: Option<&str>) -> Option<http::Response> {
+        let authorization = self.token.iter().map(|token| format!("authorization: Bearer {token}"));
+        let headers: Vec<_> = authorization.chain(id.map(|id| format!("idempotency-key: {id}"))).collect();
+        http::send(&self.endpoint, request, &headers, "").await
+    }
+}
