@@ -549,7 +549,7 @@ pub(crate) fn judge(cluster: ClusterId, membership: &Membership, asks: &v1::Join
         Verdict::Refused(_) if asks.is_restored => Verdict::Refused(format!(
             "belongs to cluster {cluster}, and {name} begins with a backup. If only {name} has lost its data, give it an empty \
              directory, and `lograft member replace {name}`. Only if the backup takes the place of the whole cluster, stop \
-             this node, and restore the backup here, too"
+             each member of cluster {cluster}, and restore the backup there, too"
         )),
         Verdict::Awaited if asks.is_restored => Verdict::Refused(format!(
             "belongs to cluster {cluster}, which waits for {name} with an empty directory, not with a backup: use an empty one"

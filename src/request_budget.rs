@@ -504,9 +504,14 @@ pub(crate) struct Receiving<B> {
 }
 
 impl<B> Receiving<B> {
-    pub(crate) fn new(body: B, exchange: Arc<Exchange>, patience: Option<Duration>, is_grpc: bool) -> Self {
+    pub(crate) fn new(
+        body: B,
+        exchange: Arc<Exchange>,
+        patience: Option<Duration>,
+        grpc_method: Option<&str>,
+    ) -> Self {
         let max_bytes = exchange.connection.memory.max_request_bytes;
-        let partial = (is_grpc && patience.is_some()).then(|| PartialMessage::new(max_bytes));
+        let partial = patience.and(grpc_method).map(|method| PartialMessage::new(max_bytes, method));
         Self { body, exchange, received_bytes: 0, held: None, partial, patience, deadline: None }
     }
 
@@ -537,17 +542,17 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Ready(Some(Ok(frame))) => {
+            Poll::Ready(Some(Ok(mut frame))) => {
                 if let Some(data) = frame.data_ref().filter(|data| !data.is_empty()) {
                     self.exchange.connection.achieved();
                     if self.patience.is_some() {
                         self.hold(data.len())?;
                     }
                 }
-                Poll::Ready(Some(Ok(match &mut self.partial {
-                    Some(partial) => frame.map_data(|data| partial.add(data)),
-                    None => frame,
-                })))
+                if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
+                    *data = partial.add(std::mem::take(data)).map_err(NotReceived::new)?;
+                }
+                Poll::Ready(Some(Ok(frame)))
             }
             Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(error.into()))),
             Poll::Ready(None) => {
@@ -678,23 +683,4 @@ impl Drop for Unread {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::future::poll_fn;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_long_response_is_handed_over_in_parts() {
-        let mut left = 2 * PART_BYTES + 1;
-        let mut sending = Sending::new(vec![7; left].into(), None);
-        while left > 0 {
-            assert_eq!(sending.size_hint().exact(), Some(left as u64));
-            assert!(!sending.is_end_stream());
-            let frame = poll_fn(|context| Pin::new(&mut sending).poll_frame(context)).await;
-            let part = frame.expect("more is left").expect("it is in memory").into_data().expect("bytes");
-            assert_eq!(part, vec![7; left.min(PART_BYTES)]);
-            left -= part.len();
-        }
-        assert!(sending.is_end_stream());
-    }
-}
+mod tests;

@@ -20,6 +20,7 @@ pub mod check;
 pub mod convert;
 mod error;
 mod exposure;
+pub(crate) mod fields;
 pub mod keys;
 pub mod lease;
 mod measure;

@@ -179,7 +179,7 @@ fn position(watch: &v1::WatchRequest) -> Result<Option<Position>, Invalid> {
 }
 
 /// The keys that are watched.
-fn range(watch: v1::WatchRequest, limits: &Limits) -> Result<KeyRange, Invalid> {
+fn range(mut watch: v1::WatchRequest, limits: &Limits) -> Result<KeyRange, Invalid> {
     if watch.initial && watch.from_revision > 0 {
         return Err(Invalid::Watch("a watch is either initial or has a from_revision: give one of them"));
     }
@@ -187,6 +187,11 @@ fn range(watch: v1::WatchRequest, limits: &Limits) -> Result<KeyRange, Invalid> 
         return Err(Invalid::Watch(
             "with both no_set and no_delete, there is nothing to tell: give one of them",
         ));
+    }
+    // A part of the request would keep all of it in memory for as long as the watch lasts.
+    for part in [&mut watch.key_bytes, &mut watch.prefix_bytes, &mut watch.start_bytes, &mut watch.end_bytes]
+    {
+        *part = Bytes::copy_from_slice(part);
     }
     let range = key_range(
         (watch.prefix, watch.prefix_bytes),

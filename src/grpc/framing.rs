@@ -5,6 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 
+use crate::api::ApiError;
+use crate::api::fields::Nesting;
+
 /// A flag, and the length in big-endian order.
 const PREFIX_BYTES: usize = 5;
 
@@ -14,24 +17,28 @@ pub(crate) struct PartialMessage {
     arrived: BytesMut,
     /// On a port for clients, the library refuses a longer message as soon as it sees the length.
     max_bytes: usize,
+    nesting: Option<&'static Nesting>,
 }
 
 impl PartialMessage {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        Self { arrived: BytesMut::new(), max_bytes }
+    pub(crate) fn new(max_bytes: usize, method: &str) -> Self {
+        Self { arrived: BytesMut::new(), max_bytes, nesting: Nesting::of(method) }
     }
 
     /// Takes the next bytes of a body, and returns those that the library may see now.
-    pub(crate) fn add(&mut self, more: Bytes) -> Bytes {
-        if self.is_empty() && self.whole_bytes(&more) == more.len() {
-            return more;
+    ///
+    /// # Errors
+    /// A message is not worth decoding: see [`Nesting::check`].
+    pub(crate) fn add(&mut self, more: Bytes) -> Result<Bytes, ApiError> {
+        if self.is_empty() && self.whole_bytes(&more)? == more.len() {
+            return Ok(more);
         }
         self.arrived.extend_from_slice(&more);
-        match self.whole_bytes(&self.arrived) {
+        Ok(match self.whole_bytes(&self.arrived)? {
             0 => Bytes::new(),
             whole if whole == self.arrived.len() => self.take(),
             whole => self.arrived.split_to(whole).freeze(),
-        }
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -44,17 +51,18 @@ impl PartialMessage {
     }
 
     /// The length of the whole messages with which these bytes begin; all of them if one is too long.
-    fn whole_bytes(&self, bytes: &[u8]) -> usize {
+    fn whole_bytes(&self, bytes: &[u8]) -> Result<usize, ApiError> {
         let mut rest = bytes;
         while let Some((&[_, length @ ..], after)) = rest.split_first_chunk::<PREFIX_BYTES>() {
             let length = u32::from_be_bytes(length) as usize;
             if length > self.max_bytes {
-                return bytes.len();
+                return Ok(bytes.len());
             }
-            let Some(next) = after.get(length..) else { break };
+            let Some((message, next)) = after.split_at_checked(length) else { break };
+            self.nesting.map_or(Ok(()), |nesting| nesting.check(message))?;
             rest = next;
         }
-        bytes.len() - rest.len()
+        Ok(bytes.len() - rest.len())
     }
 }
 
@@ -67,14 +75,16 @@ mod tests {
         let (whole, announced) = (b"\0\0\0\0\0\0\0\0\0\x02hi", b"\0\0\0\0\x09part");
         let body = [&whole[..], announced].concat();
         for piece_bytes in 1..=body.len() {
-            let mut partial = PartialMessage::new(9);
-            let seen: Vec<_> =
-                body.chunks(piece_bytes).map(|piece| partial.add(Bytes::copy_from_slice(piece))).collect();
+            let mut partial = PartialMessage::new(9, "");
+            let seen: Vec<_> = body
+                .chunks(piece_bytes)
+                .map(|piece| partial.add(Bytes::copy_from_slice(piece)).unwrap())
+                .collect();
             assert_eq!(seen.concat(), whole, "in pieces of {piece_bytes}");
             assert_eq!(partial.take(), announced[..]);
         }
         assert_eq!(
-            PartialMessage::new(8).add(Bytes::from_static(announced)),
+            PartialMessage::new(8, "").add(Bytes::from_static(announced)).unwrap(),
             announced[..],
             "to be refused at once"
         );

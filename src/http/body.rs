@@ -10,8 +10,8 @@ use futures_util::StreamExt;
 use lograft_node::limits::Limits;
 
 use super::respond;
-use crate::api::ApiError;
 use crate::api::check::{self, Invalid};
+use crate::api::{ApiError, fields};
 use crate::request_budget::NotReceived;
 
 /// A body over the limit is read and dropped up to this size, so that the client gets a response and not a
@@ -64,6 +64,7 @@ pub(super) async fn document(
         if bytes > limit_bytes { Err(Invalid::BodyTooLong { bytes, limit: limit_bytes }) } else { Ok(()) }
     };
     let bytes = whole(request, limits, &Bound { limit_bytes, check: &check }).await?;
+    fields::check_json(&bytes).map_err(BodyError::ApiError)?;
     String::from_utf8(bytes).map_err(|error| {
         let offset = error.utf8_error().valid_up_to();
         BodyError::ApiError(Invalid::NotUtf8 { field: "the body", offset }.into())

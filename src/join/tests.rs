@@ -174,7 +174,7 @@ fn whoever_restores_a_backup_beside_a_running_cluster_hears_the_harmless_advice_
     let asks = |name: &str| v1::JoinRequest { is_restored: true, ..asks(name, 99, CLUSTER.get()) };
     let said = refusal(&membership(), &asks("n2"));
     let harmless = said.find("lograft member replace n2").expect("the advice");
-    assert!(said.find("restore the backup here, too").is_some_and(|harmful| harmless < harmful), "{said}");
+    assert!(said.find("restore the backup there, too").is_some_and(|harmful| harmless < harmful), "{said}");
     // The cluster waits for n3, but must not count on a directory that n3 cannot use.
     let said = refusal(&membership(), &asks("n3"));
     assert!(said.contains("empty directory"), "{said}");

@@ -369,7 +369,9 @@ impl Bounded {
         let asked =
             self.port.audit.as_ref().map(|_| format!("{} {}", request.method(), request.uri().path()));
         let is_grpc = grpc::is_grpc(&request);
-        let mut request = request.map(|body| Receiving::new(body, Arc::clone(&exchange), patience, is_grpc));
+        let (head, body) = request.into_parts();
+        let body = Receiving::new(body, Arc::clone(&exchange), patience, is_grpc.then(|| head.uri.path()));
+        let mut request = Request::from_parts(head, body);
         let caller = Caller::of(request.headers(), self.other.certificate.as_deref(), self.other.is_private);
         if let (Some(certificate), Audience::Peers) = (&self.other.certificate, self.port.audience) {
             request.extensions_mut().insert(Arc::clone(certificate));

@@ -188,7 +188,7 @@ pub(super) async fn become_member(
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         would_found,
-        others: if is_restored { restored_with(config, &new) } else { config.others() },
+        others: if is_restored { restored_with(config, &new)? } else { config.others() },
         // Members of the cluster that is lost may still look for this one.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
         is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
@@ -254,11 +254,20 @@ pub(super) async fn become_member(
 }
 
 /// The other members of a restored cluster by name: where the settings list them, or where the restore was told.
-fn restored_with(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
+///
+/// # Errors
+/// The settings list a node that the restore did not know of. Each would begin a cluster of its own, with the same keys.
+fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
     let listed: BTreeMap<String, String> = config.others().into_iter().collect();
+    if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
+        return Err(ConfigError::OtherDirectory(format!(
+            "--initial-cluster lists {name}, and the backup was restored for a cluster without it: restore it into an empty \
+             directory with this --initial-cluster, or start the node with the flags of the restore"
+        )));
+    }
     let others = meta.members.iter().filter(|member| member.id != meta.node_id);
     let url = |member: &Member| listed.get(&member.name).or(member.peer_urls.first()).cloned();
-    others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect()
+    Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
 }
 
 /// Checks that a restored directory still has its backup. Without it, the node would begin as an empty one.

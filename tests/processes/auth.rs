@@ -72,6 +72,7 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
     }
     let mut watch = clients[1].watch(v1::WatchRequest { prefix: "app/".to_owned(), ..Default::default() });
     watch.next().await.expect("ann may watch");
+    let lock = clients[2].lock("app/lock", 100 * PATIENCE).await.expect("it is free");
 
     let load = clients.iter().cloned().map(|client| {
         tokio::spawn(async move {
@@ -86,7 +87,8 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
         })
     });
     let load: Vec<_> = load.collect();
-    watch.next().await.expect("the load is heard");
+    let is_load = |event: &v1::Event| event.kv.as_ref().is_some_and(|kv| kv.key == "app/load");
+    while !watch.next().await.expect("the load is heard").events.iter().any(is_load) {}
     let revoked: serde_json::Value =
         serde_json::from_str(&bench.admin(&["role", "rm", "app", "-w", "json"])).expect("a document");
     let revoked = revoked["header"]["revision"].as_u64().expect("a revision");
@@ -98,6 +100,8 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
         let last = last.await.expect("it ends with a refusal");
         assert!(last > 0 && last <= revoked, "a write at {last}, after the right was gone at {revoked}");
     }
+    bench.admin(&["del", lock.key()]);
+    tokio::time::timeout(PATIENCE, lock.lost()).await.expect("who may not see their lock has lost it");
     bench.admin(&["set", "app/after", VALUE]);
     let denied = loop {
         match watch.next().await {

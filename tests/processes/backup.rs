@@ -97,6 +97,26 @@ async fn a_cluster_that_was_deleted_is_restored_with_every_key_and_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_was_restored_alone_does_not_start_as_one_of_three() {
+    let mut cluster = Cluster::start(3).await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("b.db").display().to_string();
+    let node = &mut cluster.nodes[0];
+    assert_eq!(run(&["backup", &file, &format!("--endpoints=127.0.0.1:{}", node.client_port)]).0, 0);
+    node.terminate();
+    fs::remove_dir_all(&node.data_dir).expect("removed");
+    assert_eq!(
+        run(&["restore", &file, "--name=n1", &format!("--data-dir={}", node.data_dir.display())]).0,
+        0
+    );
+    let mut serve = tokio::process::Command::new(program());
+    let ended = tokio::time::timeout(PATIENCE, serve.args(node.arguments()).kill_on_drop(true).output());
+    let errors = ended.await.expect("it ends").expect("it starts").stderr;
+    let errors = String::from_utf8_lossy(&errors);
+    assert!(errors.contains("lists n2, and the backup was restored for a cluster without it"), "{errors}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     let mut cluster = Cluster::start(3).await;
     load(&cluster).await;
@@ -116,7 +136,7 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     }
     // Each of the first members must be there once, so that no other directory can ever take its place.
     cluster.nodes[0].eventually_logs("n3 (belongs to cluster").await;
-    let asked = cluster.nodes[2].logged("restore the backup here, too");
+    let asked = cluster.nodes[2].logged("restore the backup there, too");
     assert!((1..=2).contains(&asked.len()), "once for each node: {asked:?}");
     cluster.nodes[2].terminate();
     fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("removed");

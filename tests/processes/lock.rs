@@ -155,6 +155,18 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_that_is_killed_leaves_nothing_at_work_for_the_next_holder() {
+    let cluster = Cluster::start(1).await;
+    let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
+    // Without a terminal, wherever the test runs.
+    let mut holder = tokio::process::Command::new("setsid");
+    holder.args(["--wait", program(), "lock", "job", &endpoint, "--", "sh", "-c", "sleep 300 & kill $$"]);
+    // Its output ends with the last process that could write to it.
+    let ended = timeout(PATIENCE, holder.output()).await.expect("all of it ends").expect("it starts");
+    assert_eq!(ended.status.code(), Some(128 + 15));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_keeps_a_lease_alive_hears_of_its_end_although_the_node_hangs() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);

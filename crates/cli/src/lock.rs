@@ -35,8 +35,12 @@ Examples:
 
 The command gets LOGRAFT_LOCK_KEY, LOGRAFT_LOCK_LEASE and LOGRAFT_LOCK_REVISION in its environment. If the lock is lost,
 because no majority of the cluster was reached for the time to live or because somebody has deleted or set its key, the
-command gets SIGTERM, and SIGKILL after 5 seconds; without a terminal, so does all that it has started. They get SIGTERM,
-too, if `lograft lock` is killed. It may still be late: `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"` refuses that.
+command gets SIGTERM, and SIGKILL after 5 seconds; without a terminal, so does its process group. That has all that a
+script starts, but for what makes a group of its own: write `timeout --foreground`. The group gets SIGTERM, too, if
+`lograft lock` or the command is killed.
+
+A command may still be late: `lograft set … --if-lease \"$LOGRAFT_LOCK_LEASE\"` is refused once the lease has ended. So
+take a lock away with `lograft lease revoke`: if only its key is deleted, the lease lasts until its holder has noticed.
 The exit code is that of the command, or 128 and the signal's number.
 
 Whoever waits has a key, too, and fails if somebody deletes it.";
@@ -252,13 +256,19 @@ async fn run_locked(
     stop: &mut Stop,
 ) -> Result<ExitStatus, Failure> {
     let cannot = |error| Failure::new(Code::Error, format!("cannot wait for the command: {error}"));
+    let pid = child.id().expect("nobody has waited for it");
     tokio::select! {
-        ended = child.wait() => return ended.map_err(cannot),
+        ended = child.wait() => {
+            let ended = ended.map_err(cannot)?;
+            // A script that is killed leaves behind what it was waiting for.
+            if !is_alone || ended.signal().is_none() {
+                return Ok(ended);
+            }
+        }
         () = lock.lost() => say(&format!("the lock is lost: {}: the command is told to end", why_lost(lock))),
         () = stop.wait() => {}
     }
     // If it has just ended, there is nobody to tell.
-    let Some(pid) = child.id() else { return child.wait().await.map_err(cannot) };
     let _ = if is_alone { terminate_group(pid) } else { terminate(pid) };
     let all_end = async {
         let ended = child.wait().await;
@@ -317,7 +327,7 @@ async fn hold(lock: Lock, stop: &mut Stop) -> Result<(), Failure> {
 
 fn why_lost(lock: &Lock) -> &'static str {
     if lock.lease().is_held() {
-        "its key was deleted, or set without its lease"
+        "its key was deleted, or set without its lease, or may not be read any more"
     } else {
         "its lease has ended, or was not kept alive in time: no majority was reached, or the token is no longer good"
     }

@@ -97,7 +97,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
                     // `lograft watch | head -1` ends with its reader, not with the next change.
                     () = &mut reader_gone, if args.command.is_empty() => return Ok(()),
                     () = &mut over => {
-                        let why = format!("nothing has changed within {:?}", patience.unwrap_or_default());
+                        let why = format!("no change was heard of within {:?}", patience.unwrap_or_default());
                         return Err(Failure::new(Code::Error, why));
                     }
                 };

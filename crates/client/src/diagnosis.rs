@@ -100,7 +100,8 @@ pub fn diagnose(asked: &[Asked<'_>]) -> Vec<Finding> {
         findings.push(of_several(&clusters));
     }
     for (id, cluster) in &clusters {
-        for mut finding in cluster.judge() {
+        // Whatever else could be said would mix them up.
+        for mut finding in cluster.of_two_lives().map_or_else(|| cluster.judge(), |finding| vec![finding]) {
             if clusters.len() > 1 {
                 finding.text = format!("cluster {id}: {}", finding.text);
             }

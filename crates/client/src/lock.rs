@@ -129,6 +129,8 @@ impl Client {
             let found = loop {
                 match self.get(get.clone()).await {
                     Ok(found) => break found,
+                    // It would never hear that another one has the lock.
+                    Err(Error::Denied(_)) => return,
                     Err(_) => sleep(RETRY).await,
                 }
             };

@@ -318,3 +318,11 @@ async fn a_watch_that_nobody_reads_holds_up_no_other_of_its_tenant() {
     assert!(futures_util::FutureExt::now_or_never(in_line.as_mut()).is_none());
     assert_eq!(told(&next(&mut read).await), ["a=2"]);
 }
+
+#[test]
+fn a_watch_keeps_nothing_of_its_request() {
+    let request = Bytes::from(vec![b'k'; 1 << 20]);
+    let watch = v1::WatchRequest { prefix_bytes: request.slice(..3), ..Default::default() };
+    let _kept = range(watch, &Limits::default()).unwrap();
+    assert!(request.is_unique());
+}

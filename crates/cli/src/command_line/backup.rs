@@ -24,6 +24,7 @@ Examples:
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
       make the directory of one node of three; run the same for the other two
   zstd -dc monday.db.zst | lograft restore - --name n1 --data-dir d1
+      make the directory of a node that is alone
 
 Restore the same file for every node of the new cluster, with the same --initial-cluster and
 --initial-cluster-token, then start them with `lograft serve` and these flags. The cluster is

@@ -374,6 +374,27 @@ impl<'a> Cluster<'a> {
         })
     }
 
+    /// A cluster that is founded or restored again with the same flags has the same id, but its first members have other data
+    /// directories.
+    pub(super) fn of_two_lives(&self) -> Option<Finding> {
+        let founders = |status: &'a v1::StatusResponse| {
+            status.members.iter().filter(|member| member.pinned && member.added_index == 0)
+        };
+        let first = self.statuses().next()?;
+        let is_another = |member: &v1::Member| {
+            founders(first).any(|known| known.id == member.id && known.incarnation != member.incarnation)
+        };
+        let other = self.statuses().find(|status| founders(status).any(is_another))?;
+        Some(Finding::wrong(format!(
+            "{} and {} are of two lives of the cluster, which share no keys: it was founded or restored twice with the same \
+             flags: look which one has your keys (`lograft list --count-only --serializable`), stop the nodes of the other, and \
+             ask again{}",
+            first.name,
+            other.name,
+            see(super::TWO_CLUSTERS)
+        )))
+    }
+
     /// Nodes that are missing from the newest configuration: they were removed, or have not heard yet that they were added.
     fn of_strangers(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
         let newest = self.newest().map_or(0, |status| status.configuration_index);

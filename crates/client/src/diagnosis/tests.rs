@@ -64,6 +64,21 @@ fn nodes_of_two_clusters_are_told_apart() {
 }
 
 #[test]
+fn nobody_is_called_removed_for_what_another_life_of_the_cluster_knows() {
+    let of_life = |life: u64, mut status: v1::StatusResponse| {
+        for member in &mut status.members {
+            (member.pinned, member.incarnation) = (true, life);
+        }
+        at_home(status)
+    };
+    let mut earlier = v1::StatusResponse { configuration_index: 9, ..without_leader(3) };
+    earlier.members.remove(1);
+    let answers = [of_life(2, node(1)), of_life(2, node(2)), of_life(1, earlier)];
+    assert_found(&answers, &["Wrong n1 and n3 are of two lives"]);
+    assert!(!found(&answers).contains("removed"));
+}
+
+#[test]
 fn a_member_that_knows_no_leader_is_named_with_the_reason() {
     let mut cut_off = without_leader(3);
     let error = "the node's certificate has expired".to_owned();
