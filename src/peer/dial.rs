@@ -1,6 +1,6 @@
 //! How a node connects to another one: with TLS if its URL says so.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -93,6 +93,30 @@ impl Dialer {
         url: &str,
         settings: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Result<Channel, Error> {
+        self.channel(member, url, settings, true).await
+    }
+
+    /// The same for a channel that ends with its first connection. What a handshake has said holds only for that one: a second
+    /// connection may lead to another process, even to one with another data directory.
+    ///
+    /// # Errors
+    /// As for [`Self::connect`].
+    pub(super) async fn connect_once(
+        &self,
+        member: &str,
+        url: &str,
+        settings: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Result<Channel, Error> {
+        self.channel(member, url, settings, false).await
+    }
+
+    async fn channel(
+        &self,
+        member: &str,
+        url: &str,
+        settings: impl FnOnce(Endpoint) -> Endpoint,
+        reconnects: bool,
+    ) -> Result<Channel, Error> {
         let known = HttpUrl::parse(url).ok();
         // The connector speaks TLS, and not this library.
         let plain =
@@ -101,7 +125,13 @@ impl Dialer {
         let is_tls = known.is_some_and(|url| url.is_tls());
         let authority = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
         let (dialer, member) = (self.clone(), member.to_owned());
-        let connect = move || dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed();
+        let mut may_connect = true;
+        let connect = move || {
+            if !std::mem::replace(&mut may_connect, reconnects) {
+                return ready(Err(io::Error::other("the connection of the handshake has ended"))).boxed();
+            }
+            dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed()
+        };
         net::channel(settings(endpoint), Box::new(connect)).await
     }
 
@@ -115,5 +145,32 @@ impl Dialer {
         };
         let stream = net::connect(&authority).await?;
         Ok(Box::new(tls.connect(stream, &member, self.cluster).await?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_client::wording;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_link_does_not_go_on_with_the_next_process_at_its_address() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let channel = Dialer::default().connect_once("n2", &url, |endpoint| endpoint).await.unwrap();
+        drop(listener.accept().await.unwrap());
+        let mut client = v1::raft_client::RaftClient::new(channel);
+        // The first calls may not know yet that the connection is gone.
+        loop {
+            let failed = tokio::select! {
+                voted = client.request_vote(v1::RequestVoteRequest::default()) => voted.unwrap_err(),
+                _ = listener.accept() => panic!("it connects again, without a handshake"),
+            };
+            if wording::innermost(&failed).contains("the connection of the handshake has ended") {
+                return;
+            }
+        }
     }
 }

@@ -239,7 +239,7 @@ impl Link {
                 .keep_alive_timeout(self.silence)
                 .keep_alive_while_idle(true)
         };
-        let channel = self.dialer.connect(&self.peer.name, url, settings).await?;
+        let channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
         let mut client = RaftClient::new(channel)
             .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
