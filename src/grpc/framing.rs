@@ -18,27 +18,47 @@ pub(crate) struct PartialMessage {
     /// On a port for clients, the library refuses a longer message as soon as it sees the length.
     max_bytes: usize,
     nesting: Option<&'static Nesting>,
+    has_message: bool,
 }
 
 impl PartialMessage {
     pub(crate) fn new(max_bytes: usize, method: &str) -> Self {
-        Self { arrived: BytesMut::new(), max_bytes, nesting: Nesting::of(method) }
+        Self { arrived: BytesMut::new(), max_bytes, nesting: Nesting::of(method), has_message: false }
     }
 
     /// Takes the next bytes of a body, and returns those that the library may see now.
     ///
     /// # Errors
-    /// A message is not worth decoding: see [`Nesting::check`].
+    /// A message with lists is not worth decoding (see [`Nesting::check`]), or is not the only one.
     pub(crate) fn add(&mut self, more: Bytes) -> Result<Bytes, ApiError> {
-        if self.is_empty() && self.whole_bytes(&more)? == more.len() {
-            return Ok(more);
+        let whole = self.complete(more);
+        let Some(nesting) = self.nesting else { return Ok(whole) };
+        if let Some((&[_, length @ ..], message)) = whole.split_first_chunk::<PREFIX_BYTES>() {
+            let length = u32::from_be_bytes(length) as usize;
+            // The library would decode all of them.
+            if std::mem::replace(&mut self.has_message, true) || message.len() > length {
+                return Err(ApiError::invalid(
+                    "the request has more than one message: send one in each call",
+                ));
+            }
+            if message.len() == length {
+                nesting.check(message)?;
+            }
+        }
+        Ok(whole)
+    }
+
+    /// The messages that these bytes complete.
+    fn complete(&mut self, more: Bytes) -> Bytes {
+        if self.is_empty() && self.whole_bytes(&more) == more.len() {
+            return more;
         }
         self.arrived.extend_from_slice(&more);
-        Ok(match self.whole_bytes(&self.arrived)? {
+        match self.whole_bytes(&self.arrived) {
             0 => Bytes::new(),
             whole if whole == self.arrived.len() => self.take(),
             whole => self.arrived.split_to(whole).freeze(),
-        })
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -51,18 +71,17 @@ impl PartialMessage {
     }
 
     /// The length of the whole messages with which these bytes begin; all of them if one is too long.
-    fn whole_bytes(&self, bytes: &[u8]) -> Result<usize, ApiError> {
+    fn whole_bytes(&self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
         while let Some((&[_, length @ ..], after)) = rest.split_first_chunk::<PREFIX_BYTES>() {
             let length = u32::from_be_bytes(length) as usize;
             if length > self.max_bytes {
-                return Ok(bytes.len());
+                return bytes.len();
             }
-            let Some((message, next)) = after.split_at_checked(length) else { break };
-            self.nesting.map_or(Ok(()), |nesting| nesting.check(message))?;
+            let Some(next) = after.get(length..) else { break };
             rest = next;
         }
-        Ok(bytes.len() - rest.len())
+        bytes.len() - rest.len()
     }
 }
 
@@ -88,5 +107,15 @@ mod tests {
             announced[..],
             "to be refused at once"
         );
+    }
+
+    #[test]
+    fn a_transaction_is_one_message() {
+        let of_txn = || PartialMessage::new(9, "/lograft.v1.Kv/Txn");
+        let two = Bytes::from_static(&[0; 2 * PREFIX_BYTES]);
+        let mut in_pieces = of_txn();
+        assert!(in_pieces.add(two.slice(..7)).is_ok());
+        assert!(in_pieces.add(two.slice(7..)).is_err());
+        assert!(of_txn().add(two).is_err());
     }
 }

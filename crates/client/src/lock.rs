@@ -91,10 +91,13 @@ impl Client {
         let (client, its_key, id) = (self.keeper(), key.clone(), lease.id());
         let keep_alives = lease.keep_alives();
         let watching = Keeper(tokio::spawn(async move {
-            client.wait_until_taken(&its_key, revision, id, ttl).await;
+            let taken = client.wait_until_taken(&its_key, revision, id, ttl).await;
             keep_alives.abort();
-            // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
-            tokio::spawn(async move { drop(client.revoke(id).await) });
+            // A key that may still be there keeps the next one waiting while this holder stops its work.
+            if taken.is_ok() {
+                // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
+                tokio::spawn(async move { drop(client.revoke(id).await) });
+            }
             tell.send_replace(true);
         }));
         Ok(Lock { lease, name: name.to_owned(), key, revision, ttl, is_deleted, watching })
@@ -102,7 +105,16 @@ impl Client {
 
     /// Waits until a key that was created at this revision is gone, or attached to this lease no more. Looks for itself after
     /// so much silence: the node of the watch may hang.
-    async fn wait_until_taken(&self, key: &str, created: u64, lease: u64, silence: Duration) {
+    ///
+    /// # Errors
+    /// The key may not be read any more, so its holder would never hear that another one has the lock.
+    async fn wait_until_taken(
+        &self,
+        key: &str,
+        created: u64,
+        lease: u64,
+        silence: Duration,
+    ) -> Result<(), Error> {
         let watch_after = |known: u64| {
             self.watch(v1::WatchRequest {
                 key: key.to_owned(),
@@ -116,7 +128,7 @@ impl Client {
             match timeout(silence, watch.next()).await {
                 Ok(Ok(response)) if !response.restart => {
                     if !keeps(&response, lease) {
-                        return;
+                        return Ok(());
                     }
                     continue;
                 }
@@ -129,13 +141,12 @@ impl Client {
             let found = loop {
                 match self.get(get.clone()).await {
                     Ok(found) => break found,
-                    // It would never hear that another one has the lock.
-                    Err(Error::Denied(_)) => return,
+                    Err(denied @ Error::Denied(_)) => return Err(denied),
                     Err(_) => sleep(RETRY).await,
                 }
             };
             if found.kv.is_none_or(|kv| kv.create_revision != created || kv.lease != lease) {
-                return;
+                return Ok(());
             }
             watch = watch_after(found.header.map_or(created, |header| header.revision));
         }

@@ -380,11 +380,14 @@ impl<'a> Cluster<'a> {
         let founders = |status: &'a v1::StatusResponse| {
             status.members.iter().filter(|member| member.pinned && member.added_index == 0)
         };
-        let first = self.statuses().next()?;
-        let is_another = |member: &v1::Member| {
-            founders(first).any(|known| known.id == member.id && known.incarnation != member.incarnation)
+        let differ = |first, other| {
+            founders(first).any(|known| {
+                founders(other).any(|member| known.id == member.id && known.incarnation != member.incarnation)
+            })
         };
-        let other = self.statuses().find(|status| founders(status).any(is_another))?;
+        let (first, other) = self
+            .statuses()
+            .find_map(|first| Some((first, self.statuses().find(|other| differ(first, other))?)))?;
         Some(Finding::wrong(format!(
             "{} and {} are of two lives of the cluster, which share no keys: it was founded or restored twice with the same \
              flags: look which one has your keys (`lograft list --count-only --serializable`), stop the nodes of the other, and \
