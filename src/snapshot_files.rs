@@ -162,6 +162,9 @@ impl SnapshotFiles {
 
 /// How many threads read a file.
 pub(crate) fn load_threads() -> usize {
+    if lograft_os::host::is_simulated() {
+        return 1;
+    }
     thread::available_parallelism().map_or(1, usize::from).min(MAX_LOAD_THREADS)
 }
 

@@ -181,8 +181,8 @@ impl Tls {
                 }
             }
             let left = ends.first().and_then(|end| end.duration_since(today()).ok()).unwrap_or_default();
-            // Somebody may set the clock.
-            let left = left.min(LOOK_AT_CLOCK);
+            // Somebody may set the clock. And at the very moment of an end, that is not over yet.
+            let left = left.clamp(Duration::from_millis(1), LOOK_AT_CLOCK);
             tokio::select! {
                 () = sleep(left) => {}
                 _ = replaced.changed() => {}

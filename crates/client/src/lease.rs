@@ -175,7 +175,11 @@ impl Client {
 fn name_for(purpose: &str) -> String {
     // A container has the name of its pod or itself there. Without one, the number of the process has to do.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let holder = format!("{}:{}", host.trim(), std::process::id());
+    let holder = match crate::net::simulated() {
+        // A seed plays the same in every process.
+        Some(_) => "simulated".to_owned(),
+        None => format!("{}:{}", host.trim(), std::process::id()),
+    };
     if purpose.is_empty() {
         return holder;
     }

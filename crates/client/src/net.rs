@@ -189,6 +189,6 @@ pub fn simulate(network: Rc<dyn Network>) {
     SIMULATED.set(Some(network));
 }
 
-fn simulated() -> Option<Rc<dyn Network>> {
+pub(crate) fn simulated() -> Option<Rc<dyn Network>> {
     SIMULATED.with_borrow(Clone::clone)
 }

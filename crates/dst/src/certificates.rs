@@ -199,7 +199,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     linger(cluster, chance.pick(&nodes), new.issue("expiring", Vec::new(), STEP), &served[1]);
     let times_served = || served.each_ref().map(|times| *locked(times));
     cluster.run_for(STEP / 2)?;
-    write(TRUSTED, &new.0.pem());
+    let successor = chance.percent(50).then(|| Authority::new("next").0.pem());
+    write(TRUSTED, &(new.0.pem() + &successor.unwrap_or_default()));
     cluster.run_for(STEP / 2 + FAREWELL)?;
     let before = times_served();
     require!(!before.contains(&0), "a good certificate was not served: {before:?}");

@@ -158,12 +158,31 @@ impl Writer {
     }
 }
 
+/// A leader of five that has only one follower left takes a write from it, and stops. The write is committed later.
+fn stop_a_leader_in_doubt(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let [follower, others @ ..] = [1, 2, 3, 4].map(|place| (leader + place) % 5);
+    others.iter().for_each(|node| cluster.kill(*node, true));
+    let door = Door::Http(cluster.endpoint(follower));
+    let write = cluster.spawn(async move { door.send(&Operation::set("doubt"), "").await });
+    cluster.run_for(Duration::from_millis(100))?;
+    cluster.stop(leader);
+    let failure = cluster.join("the follower answers", vec![write])?.remove(0).err();
+    others[..2].iter().for_each(|node| cluster.start(*node));
+    let found = cluster.wait("the key is read", crate::read_all(cluster.client(&[follower]), "doubt"))?;
+    require!(
+        found.is_empty() || failure.is_none_or(|failure| failure == Failure::Unknown),
+        "a forwarded write was called not applied, and is there"
+    );
+    Ok(())
+}
+
 /// Plays a seed. Returns how many responses were judged.
 ///
 /// # Errors
 /// What must never happen, happened.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
-    let mut nodes = cluster.found(3);
+    let mut nodes = cluster.found(chance.pick(&[3, 3, 3, 3, 5]));
     let seen = Shared::default();
     let mut writers = Vec::new();
     for number in 0..WRITERS {
@@ -188,6 +207,8 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         ));
     }
     let watchers = (0..WATCHERS).map(|number| watchers::spawn(cluster, number, &seen, chance)).collect();
+    cluster.disturb(FAULTS, chance)?;
+    cluster.calm()?;
     for node in cluster.all() {
         cluster.spawn(watchers::begin_now(
             cluster.client(&[node]),
@@ -195,8 +216,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             cluster.verdict.clone(),
         ));
     }
-    cluster.disturb(FAULTS, chance)?;
-    cluster.calm()?;
+    cluster.run_for(Duration::from_secs(1))?;
     locked(&seen).has_ended = true;
     cluster.join("all writes are answered", writers)?;
     // A change that most watchers have to be told. The others hear of their progress.
@@ -229,8 +249,11 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         "the keys that were written once differ from what their writers were told"
     );
     watched.iter().try_for_each(|watched| watched.judge(&history))?;
-    if chance.percent(20) {
-        watchers::leave_a_lonely_node(cluster)?;
+    match chance.below(4) {
+        _ if nodes.len() == 5 => stop_a_leader_in_doubt(cluster)?,
+        0 => watchers::leave_a_lonely_node(cluster)?,
+        1 => watchers::wait_through_an_install(cluster)?,
+        _ => {}
     }
     Ok((calls.len() + watched.iter().map(|watched| watched.responses.len()).sum::<usize>()) as u64)
 }

@@ -192,7 +192,7 @@ async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chan
 }
 
 /// Without faults: whoever loses their key is out at once, and the next one has the lock.
-async fn take_away(client: Client, by_setting: bool) -> Result<Result<(), Violation>, Error> {
+async fn take_away(client: Client, by_setting: bool, delay_ms: u64) -> Result<Result<(), Violation>, Error> {
     let queue = || client.queue("taken", Default::default(), Duration::from_secs(600));
     let (first, second, third) = (queue().await?, queue().await?, queue().await?);
     first.turn().await?;
@@ -202,7 +202,14 @@ async fn take_away(client: Client, by_setting: bool) -> Result<Result<(), Violat
     };
     let mut turn = Box::pin(third.turn());
     drop(timeout(Duration::from_millis(200), &mut turn).await);
-    remove(second.key().to_owned()).await?;
+    // It looks at the line at about the moment at which it loses its place.
+    let looks = async {
+        sleep_ms(delay_ms).await;
+        second.turn().await
+    };
+    let (removed, seconds_turn) =
+        futures_util::future::join(remove(second.key().to_owned()), timeout(SOON, looks)).await;
+    removed?;
     let has_overtaken = timeout(Duration::from_millis(300), &mut turn).await.is_ok();
     remove(first.key().to_owned()).await?;
     let (is_told, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
@@ -210,13 +217,23 @@ async fn take_away(client: Client, by_setting: bool) -> Result<Result<(), Violat
     Ok(async {
         require!(!has_overtaken, "a waiter has the lock because the waiter before it is gone");
         require!(is_told, "a holder does not hear that its key is gone");
-        require!(second.turn().await.is_err(), "a waiter without a key has the lock");
+        require!(
+            seconds_turn.is_ok_and(|turn| turn.is_err()),
+            "a waiter without a key has the lock, or still waits"
+        );
         require!(timeout(SOON, turn).await == Ok(Ok(())), "somebody waits for a free lock");
         let revoked = async { while retry(|| client.keep_alive(lease)).await.ttl_ms > 0 {} };
         require!(timeout(SOON, revoked).await.is_ok(), "a lock that was taken away keeps its lease");
         Ok(())
     }
     .await)
+}
+
+/// Whether a lease that the library keeps alive lasts longer than its time to live.
+async fn is_renewed(client: Client) -> Result<bool, Error> {
+    let lease = client.lease(SOON / 2).await?;
+    tokio::time::sleep(SOON).await;
+    Ok(lease.is_held())
 }
 
 /// Grants a lease for [`SOON`], and returns how long its key stays while somebody only asks for its time. `None`: another node
@@ -246,8 +263,19 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     chance.shuffle(&mut nodes);
     let refused = |error: Error| Violation(format!("without any fault: {error}"));
     cluster
-        .wait("a lock is taken away", take_away(cluster.client(&nodes), chance.percent(50)))?
+        .wait(
+            "a lock is taken away",
+            take_away(cluster.client(&nodes), chance.percent(50), chance.below(20)),
+        )?
         .map_err(refused)??;
+    let is_renewed =
+        cluster.wait("a lease is kept alive", is_renewed(cluster.client(&nodes[..1])))?.map_err(refused)?;
+    require!(is_renewed, "without any fault, a lease has ended that was kept alive");
+    let stayed = cluster.wait("a lease ends", outlive(cluster.client(&nodes)))?.map_err(refused)?;
+    require!(
+        stayed.is_some_and(|stayed| stayed < SOON * 4 / 3),
+        "without any fault, a lease of {SOON:?} lives for {stayed:?}"
+    );
     if let Some(leader) = cluster.leader().filter(|_| chance.percent(30))
         && cluster.faults.strikes(Fault::SlowTurns, "the leader")
     {

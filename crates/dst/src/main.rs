@@ -114,10 +114,12 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         scenario.clone()
     } else {
         say(&format!("looking for the fewest of its {struck} faults with which it fails"));
-        scenario.shortened(struck, |shorter| shorter.play_apart().violation.is_some())
+        let shortest = scenario.shortened(struck, |shorter| shorter.play_apart().violation.is_some());
+        say(&format!("with those: {}", shortest.play_apart().violation.unwrap_or_default()));
+        shortest
     };
     say(&format!(
-        "play it again, with a log: cargo run -p lograft-dst -- {}",
+        "play it again, with a log: cargo run --release -p lograft-dst -- {}",
         scenario.arguments().join(" ")
     ));
     false

@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
+use std::sync::mpsc;
 use std::thread;
+use std::time::Duration;
 
 use lograft_fuzzing::chance::Chance;
 use lograft_types::marks::{self, Mark};
@@ -15,6 +17,9 @@ use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
 use crate::trace::{Lines, Trace};
 use crate::{Violation, certificates, keys, lives, locks, rights};
+
+/// After so much real time, a seed is taken not to end. One takes seconds.
+const ENDLESS: Duration = Duration::from_secs(600);
 
 /// What the clients and the operators of a cluster do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -118,9 +123,16 @@ impl Scenario {
             summary
         };
         // A simulation replaces the clock of its thread for good. Its nodes need more stack than a test has.
-        let thread =
-            thread::Builder::new().stack_size(16 << 20).spawn(run).expect("the system can start a thread");
-        (thread.join().expect("it catches its panics"), lines.text())
+        let (tell, ended) = mpsc::channel();
+        thread::Builder::new()
+            .stack_size(16 << 20)
+            .spawn(move || drop(tell.send(run())))
+            .expect("the system can start a thread");
+        let endless = |_| Summary {
+            violation: Some("a task never waits, or never goes on".to_owned()),
+            ..Summary::default()
+        };
+        (ended.recv_timeout(ENDLESS).unwrap_or_else(endless), lines.text())
     }
 
     /// Plays it in a process of its own.

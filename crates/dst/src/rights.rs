@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::join3;
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::{Client, Error, Options, token, v1};
 use lograft_fuzzing::chance::Chance;
@@ -226,6 +227,43 @@ async fn intrude(
     }
 }
 
+/// Revokes a token while a node is cut off, and uses it there just before that node catches up.
+fn revoke_behind_a_node(
+    cluster: &mut Cluster,
+    operators: &str,
+    chance: &mut Chance,
+) -> Result<(), Violation> {
+    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let (node, token) = ((leader + 1) % 3, token::new());
+    let [operator, client] = [(leader, operators), (node, &token)].map(|(node, token)| {
+        Client::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
+            .expect("the endpoints are valid")
+    });
+    let (admin, user, given) = (operator.clone(), client.clone(), token_of("user", &token));
+    let (may_follow, lease) = cluster.wait("a new token is served", async move {
+        let may_follow = change(&admin, Change::AddToken(given)).await;
+        let lease =
+            retry(|| user.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
+        retry(|| user.keep_alive(lease)).await;
+        (may_follow, lease)
+    })?;
+    cluster.cut_off(node);
+    cluster.wait("it is revoked", async move {
+        change(&operator, Change::RemoveToken(token_of("user", &token))).await
+    })?;
+    let tries = cluster.spawn(async move {
+        let (get, set, kept) =
+            join3(client.get(get_request(OWN)), client.set(set_request(OWN, "")), client.keep_alive(lease))
+                .await;
+        [get.is_ok(), set.is_ok(), kept.is_ok_and(|kept| kept.ttl_ms > 0)]
+    });
+    cluster.run_for(Duration::from_millis(chance.below(100)))?;
+    cluster.repair();
+    let served = cluster.join("the node answers", vec![tries])?.concat();
+    require!(may_follow || !served.contains(&true), "a revoked token reads, writes, keeps alive: {served:?}");
+    Ok(())
+}
+
 /// Plays a seed. Returns how many responses were judged.
 ///
 /// # Errors
@@ -307,6 +345,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             }
         }
     })?;
+    revoke_behind_a_node(cluster, &operators, chance)?;
     let found = cluster.wait("the user's keys are read", read_all(operator, "app/"))?;
     let seen = locked(&seen);
     let applied = seen.not_applied.iter().find(|key| found.contains_key(*key));

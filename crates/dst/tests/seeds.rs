@@ -47,7 +47,7 @@ fn certificates_change_and_those_that_have_ended_open_nothing() {
 
 #[test]
 fn a_seed_always_plays_the_same() {
-    for workload in ["keys", "certificates"] {
+    for workload in ["keys", "locks", "certificates"] {
         let play = || run(&[workload, "--play", "1", "--json", "--faults", "2", "3", "5", "8"]);
         let first = play();
         assert!(first.contains("\"hash\":"), "{first}");

@@ -30,7 +30,7 @@ pub fn raise_descriptor_limit() -> io::Result<u64> {
 
 /// How many file descriptors this process may open.
 pub fn descriptor_limit() -> u64 {
-    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+    getrlimit(Resource::Nofile).current.filter(|_| !crate::host::is_simulated()).unwrap_or(u64::MAX)
 }
 
 /// Permanently lowers the priority of the calling thread, for long work that is not urgent. On a busy core, the

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use lograft::client::v1::event::Type;
 use lograft::client::{Client, Error, v1};
 use lograft_fuzzing::chance::Chance;
@@ -17,7 +18,7 @@ use super::{Shared, key};
 use crate::cluster::{Cluster, DELETIONS_AGE_MS};
 use crate::http::{self, key_value};
 use crate::simulation::Task;
-use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};
+use crate::{Map, Verdict, Violation, locked, require, retry, revision_of, set_request, sleep_ms};
 
 /// The number of a key that all of them watch.
 pub(super) const WATCHED: u64 = 5;
@@ -97,7 +98,7 @@ pub(super) fn spawn(
     })
 }
 
-/// Begins one watch after another from now on. None may begin in the past, unless its node has waited for a majority in vain.
+/// Begins one watch after another from now on. Without faults, none may begin in the past.
 pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
     while !locked(&seen).has_ended {
         let known = locked(&seen).newest;
@@ -110,19 +111,50 @@ pub(super) async fn begin_now(client: Client, seen: Shared, verdict: Verdict) {
                 first.position
             ));
         }
-        sleep_ms(300).await;
+        sleep_ms(30).await;
     }
 }
 
-/// A watch whose node is cut off for good goes on at another one.
+/// A watch whose node is cut off for good goes on at another one, and one that comes to that node keeps what it knows.
 pub(super) fn leave_a_lonely_node(cluster: &mut Cluster) -> Result<(), Violation> {
     let mut watch =
         cluster.client(&[0, 1]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
     let (_, mut watch) = cluster.wait("a watch begins", async move { (watch.next().await, watch) })?;
     cluster.cut_off(0);
     let others = cluster.client(&[1, 2]);
-    cluster.wait("a watch leaves a node that is cut off", async move {
-        retry(|| others.set(set_request("news", ""))).await;
+    let lonely = cluster.client(&[0]);
+    let starts_over = cluster.wait("a watch leaves a node that is cut off", async move {
+        let position = revision_of(retry(|| others.set(set_request("news", ""))).await.header).to_string();
+        while !watch.next().await.is_ok_and(|response| !response.events.is_empty()) {}
+        let mut ahead =
+            lonely.watch(v1::WatchRequest { key: "news".to_owned(), position, ..Default::default() });
+        let restart = async { while !ahead.next().await.is_ok_and(|response| response.restart) {} };
+        timeout(Duration::from_secs(3), restart).await.is_ok()
+    })?;
+    require!(!starts_over, "a watch that comes to a node that lags is taken back to the state of that node");
+    Ok(())
+}
+
+/// A watch that waits is told a change that its node gets only with a database file.
+pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Violation> {
+    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let (node, writer) = ((leader + 1) % 3, cluster.client(&[leader]));
+    let mut watch =
+        cluster.client(&[node]).watch(v1::WatchRequest { key: "news".to_owned(), ..Default::default() });
+    let mut watch = cluster.wait("a watch begins", async move {
+        while watch.next().await.is_err() {}
+        watch
+    })?;
+    cluster.cut_off(node);
+    cluster.wait("the log goes on without the node", async move {
+        let filler = "x".repeat(2_000);
+        for count in 0..40 {
+            let key = if count == 20 { "news" } else { "filler" };
+            join_all((0..10).map(|_| retry(|| writer.set(set_request(key, &filler))))).await;
+        }
+    })?;
+    cluster.repair();
+    cluster.wait("a watch is told what its node has installed", async move {
         while !watch.next().await.is_ok_and(|response| !response.events.is_empty()) {}
     })
 }

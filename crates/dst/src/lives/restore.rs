@@ -173,7 +173,10 @@ impl Life<'_> {
                         restored.header.state_hash,
                     );
                 }
-                Err(error) => require!(is_cut, "a restore fails: {error}"),
+                Err(error) => require!(
+                    is_cut && error.to_string().contains("disk has stopped"),
+                    "a restore fails: {error}"
+                ),
             }
         }
         self.cluster.nodes[node].last_end = None;
