@@ -252,7 +252,7 @@ impl Lock {
                 found => found?,
             };
             let mut line = line.iter();
-            if line.next().is_none_or(|own| own.create_revision != self.revision) {
+            if line.next().is_none_or(|own| own.create_revision != self.revision) || *is_deleted.borrow() {
                 let why = "its place in line is gone: its lease was revoked, or its key deleted or set by somebody else";
                 return Err(Error::Failed(format!("{}: {why}", self.name)));
             }
