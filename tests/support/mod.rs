@@ -389,7 +389,9 @@ impl Node {
     pub(crate) async fn eventually_sets(&self, key: &str, value: &str) {
         let begun = Instant::now();
         while let Err(error) = self.set(key, value).await {
-            assert_eq!(error.code(), Code::Unavailable, "{error}");
+            // A new node closes its ports once, when it has become a member.
+            let is_cut = std::error::Error::source(&error).is_some();
+            assert!(is_cut || error.code() == Code::Unavailable, "{error}");
             assert!(begun.elapsed() < PATIENCE, "{}: {error}", self.name);
             pause().await;
         }
