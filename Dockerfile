@@ -12,11 +12,11 @@ FROM rust:1.95-slim-bookworm AS manifests
 WORKDIR /all
 COPY . .
 RUN mkdir /build && cp Cargo.toml Cargo.lock /build \
-    && for manifest in Cargo.toml crates/*/Cargo.toml tests/support/*/Cargo.toml; do \
+    && for manifest in Cargo.toml crates/*/Cargo.toml proof/*/Cargo.toml tests/support/*/Cargo.toml; do \
            crate="/build/$(dirname "$manifest")" \
            && mkdir -p "$crate/src" && cp "$manifest" "$crate" && touch "$crate/src/lib.rs" || exit 1; \
        done \
-    && cd /build && echo 'fn main() {}' | tee build.rs src/main.rs > crates/sim/src/main.rs
+    && cd /build && echo 'fn main() {}' | tee build.rs src/main.rs > proof/sim/src/main.rs
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /build
@@ -35,7 +35,7 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
     && for crate in $(sed -n 's/^name = "\(lograft[a-z-]*\)"$/\1/p' Cargo.toml crates/*/Cargo.toml | sort -u); do \
            cargo clean --release --package "$crate" --target "$target" && cargo clean --release --package "$crate"; \
        done \
-    && rm -r src build.rs crates
+    && rm -r src build.rs crates proof
 
 COPY . .
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \

@@ -13,32 +13,21 @@ pub use lograft_config as config;
 
 pub mod actor;
 pub mod api;
-mod audit;
 pub mod backup;
-mod change_feed;
+mod budget;
 pub mod cli;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod grpc;
 pub mod http;
-pub mod join;
-mod log_limit;
-mod metrics;
+mod observe;
 pub mod peer;
+mod port;
 pub mod proto;
-mod reload;
-mod request_budget;
-pub mod restore;
 #[cfg(any(test, fuzzing))]
 mod scripted_node;
 pub mod server;
 mod shared_answer;
-pub mod snapshot_files;
-mod source;
-mod systemd;
 mod tasks;
-mod tenants;
 mod tls;
-mod traces;
-pub mod verify;

@@ -18,10 +18,10 @@ use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId, Revision, T
 
 use tokio::sync::mpsc;
 
+use crate::actor::change_feed::ChangeFeed;
+use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{ClientMessage, NodeHandle, PendingRequest};
 use crate::api::Api;
-use crate::change_feed::ChangeFeed;
-use crate::snapshot_files::SnapshotFiles;
 
 #[cfg(test)]
 mod clients;
@@ -274,8 +274,8 @@ fn membership() -> Membership {
 /// The API of a scripted node that has no directory.
 pub(crate) fn api(limits: Limits) -> (Api, Script) {
     let (handle, script) = node(limits);
-    let databases = SnapshotFiles::new(Path::new("no such directory"), CLUSTER);
-    (Api::new(handle, databases, VERSION).knowing_rights(), script)
+    let files = SnapshotFiles::new(Path::new("no such directory"), CLUSTER);
+    (Api::new(handle, files, VERSION).knowing_rights(), script)
 }
 
 /// The API of a scripted node whose database file is the only one in this directory.

@@ -12,12 +12,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::timeline::Batch;
+use crate::actor::change_feed::ChangeFeed;
 use crate::api::caller;
-use crate::change_feed::ChangeFeed;
-use crate::metrics::{Metrics, Stage};
-use crate::request_budget;
-use crate::tenants::{Pool, Share, Tenant};
-use crate::traces::Trace;
+use crate::budget;
+use crate::budget::tenants::{Pool, Share, Tenant};
+use crate::observe::metrics::{Metrics, Stage};
+use crate::observe::traces::Trace;
 
 /// Status requests, and reports of damage, that may be in the mailbox at a time. They have their own places there; more
 /// of them wait outside.
@@ -29,7 +29,7 @@ const STATUS_PLACES: usize = 64;
 /// - The mailbox has a place for every permit and separate places for status requests, so a status request
 ///   never causes another request to be refused.
 /// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at
-///   once. [Tenants](crate::tenants) share the permits.
+///   once. [Tenants](crate::budget::tenants) share the permits.
 /// - Every request is answered, at the latest when it times out or the actor ends.
 #[derive(Clone, Debug)]
 pub struct NodeHandle {
@@ -233,7 +233,7 @@ impl NodeHandle {
         timeout: Option<Duration>,
     ) -> Result<ClientResponse, RequestError> {
         let (asked_at, patience_ms) = (Instant::now(), self.timeout_ms(timeout));
-        let _place = request_budget::for_work(asked_at + Duration::from_millis(patience_ms)).await?;
+        let _place = budget::for_work(asked_at + Duration::from_millis(patience_ms)).await?;
         let tenant = caller::tenant(self.feed.guard().as_deref());
         let permit = self.permit(tenant, request.size_bytes())?;
         let is_write = matches!(request, ClientRequest::Write(_));

@@ -9,11 +9,13 @@
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
 //! The node decides which links exist (`outlets`).
 
+pub(crate) mod change_feed;
 mod clock;
 mod handle;
 mod outbox;
 mod outlets;
 mod peers;
+pub mod snapshot_files;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -48,12 +50,14 @@ pub(crate) use peers::PeerEvent;
 pub use peers::{ActorGone, PeerHandle};
 pub(crate) use timeline::Batch;
 
-use crate::change_feed::ChangeFeed;
-use crate::metrics::{Metrics, Stage};
-use crate::server::TICK_MS;
-use crate::snapshot_files::SnapshotFiles;
+use crate::actor::change_feed::ChangeFeed;
+use crate::actor::snapshot_files::SnapshotFiles;
+use crate::observe::metrics::{Metrics, Stage};
+use crate::observe::traces::Trace;
 use crate::tasks::{blocking, spawn};
-use crate::traces::Trace;
+
+/// The length of the core's tick.
+pub const TICK_MS: u64 = 10;
 
 /// The longest that a stopping node keeps running to answer open requests.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
@@ -68,7 +72,7 @@ const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
 #[derive(Debug)]
 pub struct OpenedDisk {
     /// Where its database files are.
-    pub databases: SnapshotFiles,
+    pub files: SnapshotFiles,
     /// The state from the newest database file.
     pub database: Database,
     /// What the log held.
@@ -104,7 +108,7 @@ pub struct Actor {
     /// Results from other threads.
     chores: mpsc::Receiver<Event>,
     chores_done: mpsc::Sender<Event>,
-    databases: SnapshotFiles,
+    files: SnapshotFiles,
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
     clients: mpsc::Receiver<ClientMessage>,
@@ -183,7 +187,7 @@ impl Actor {
         reports: watch::Receiver<LogReport>,
         metrics: Arc<Metrics>,
     ) -> (Self, NodeHandle, PeerHandle, mpsc::UnboundedReceiver<PeerOutlets>) {
-        let OpenedDisk { databases, database, recovered, log, reader } = disk;
+        let OpenedDisk { files, database, recovered, log, reader } = disk;
         let identity = config.identity;
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
@@ -207,7 +211,7 @@ impl Actor {
             peers,
             chores,
             chores_done,
-            databases,
+            files,
             space_due_in: SPACE_TICKS,
             clients,
             leaving: handle.leaving(),
@@ -527,7 +531,7 @@ impl Actor {
         }
         if let Some(order) = effects.snapshot {
             let (done, metrics) = (self.chores_done.clone(), Arc::clone(&self.metrics));
-            let written = self.databases.write(order);
+            let written = self.files.write(order);
             spawn(async move {
                 let result = written.await;
                 metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
@@ -539,13 +543,13 @@ impl Actor {
             self.chore(move || Some(Event::Applied(entry.apply())));
         }
         if let Some(id) = effects.load_database {
-            let databases = self.databases.clone();
-            self.chore(move || Some(Event::DatabaseLoaded { id, store: databases.load(id).map(Box::new) }));
+            let files = self.files.clone();
+            self.chore(move || Some(Event::DatabaseLoaded { id, store: files.load(id).map(Box::new) }));
         }
         if let Some(indexes) = effects.kept_files {
-            let databases = self.databases.clone();
+            let files = self.files.clone();
             self.chore(move || {
-                databases.keep(&indexes);
+                files.keep(&indexes);
                 None
             });
         }
@@ -564,10 +568,10 @@ impl Actor {
 
     /// Measures the free space of the disk on another thread, because a failing disk may not answer.
     fn measure_space(&self) {
-        let databases = self.databases.clone();
+        let files = self.files.clone();
         self.chore(move || {
-            let free_bytes = databases.free_bytes()?;
-            Some(Event::Space { unfinished_bytes: databases.unfinished_bytes(), free_bytes })
+            let free_bytes = files.free_bytes()?;
+            Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
         });
     }
 

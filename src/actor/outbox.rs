@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::tenants::Pool;
+use crate::budget::tenants::Pool;
 use lograft_node::limits::Limits;
 use lograft_node::{Forward, ForwardId, Heard, Payloads, PeerMessage};
 use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};

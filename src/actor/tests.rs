@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use super::handle::NodeHandle;
 use super::{ActorGone, *};
-use crate::tenants::Tenant;
+use crate::budget::tenants::Tenant;
 
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(77), node: NodeId::new(1) };
 const PEER: NodeId = NodeId::new(2);
@@ -67,9 +67,9 @@ fn bench_with(
         tick_ms: 1,
         seed: 7,
     };
-    let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
     let database = Database::empty(&(1..=members).map(member).collect::<Vec<_>>());
-    let disk = OpenedDisk { databases, database, recovered, log, reader };
+    let disk = OpenedDisk { files, database, recovered, log, reader };
     let (actor, handle, peers, begins) = Actor::new(config, disk, reports, Arc::default());
     Bench { actor, handle, peers, begins, _data: data }
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use lograft_types::LogIndex;
 use tokio::time::Instant;
 
-use crate::metrics::{Metrics, Stage};
-use crate::traces::Trace;
+use crate::observe::metrics::{Metrics, Stage};
+use crate::observe::traces::Trace;
 
 /// More batches are never under way: a turn makes one, and the oldest are applied first.
 const MOST: usize = 4096;

@@ -13,8 +13,8 @@ use super::check::{self, Invalid};
 use super::convert;
 use super::keys::{key_like, told};
 use super::{Api, ApiError};
+use crate::budget::tenants::Tenant;
 use crate::proto::v1;
-use crate::tenants::Tenant;
 use lograft_client::token;
 use lograft_types::level;
 

@@ -32,9 +32,9 @@ use tracing::{debug, warn};
 
 use super::{Api, ApiError, convert};
 use crate::actor::NodeHandle;
-use crate::audit::Change;
+use crate::actor::snapshot_files::Pace;
+use crate::observe::audit::Act;
 use crate::proto::v1;
-use crate::snapshot_files::Pace;
 use crate::tasks::{blocking, spawn};
 
 /// How many backups a node serves at a time. Each reads the disk that the log is written to, and may keep the space of
@@ -170,8 +170,8 @@ impl Api {
             Ok::<_, ApiError>((response, contents))
         };
         let (response, contents) = within(wait, begin).await?;
-        self.announce(|| Some(Change::of_backup()))?;
-        self.note(&Ok(response.clone()), |_| Some(Change::of_backup()));
+        self.announce(|| Some(Act::of_backup()))?;
+        self.note(&Ok(response.clone()), |_| Some(Act::of_backup()));
         let stamp = if request.stamped { self.stamp().encode() } else { Vec::new() };
         let (sender, chunks) = mpsc::channel(WAITING_CHUNKS);
         let backup = Backup {
@@ -214,8 +214,8 @@ impl Api {
                 }
                 written => written?,
             };
-            let databases = self.databases.clone();
-            match blocking(move || databases.open_file(info.id)).await {
+            let files = self.files.clone();
+            match blocking(move || files.open_file(info.id)).await {
                 Ok(file) => {
                     let (header, size_bytes) = (file.header(), file.size_bytes());
                     let (cluster, index) = (header.cluster, header.last.index);

@@ -22,10 +22,10 @@ use tokio::time::{Duration, Instant, sleep};
 
 use super::offload::{KEY_BYTES, offload};
 use super::{Api, ApiError, Certainty};
-use crate::audit::{Audit, Change};
-use crate::log_limit::RateLimitedLog;
-use crate::request_budget;
-use crate::tenants::Tenant;
+use crate::budget;
+use crate::budget::tenants::Tenant;
+use crate::observe::audit::{Act, Audit};
+use crate::observe::rate_limited_log::RateLimitedLog;
 use crate::tls::{Certificate, today};
 use lograft_client::token;
 
@@ -112,7 +112,7 @@ impl Caller {
 /// To whom the request counts that is being served, among all those who share the node.
 pub(crate) fn tenant(guard: Option<&Access>) -> Tenant {
     let user = guard.and_then(|access| Some(Tenant::user(Caller::current()?.user(access).ok()?)));
-    user.or_else(|| request_budget::from().map(Tenant::at)).unwrap_or_default()
+    user.or_else(|| budget::from().map(Tenant::at)).unwrap_or_default()
 }
 
 /// The caller's name, if this state checks rights and knows such a user.
@@ -366,7 +366,7 @@ impl Api {
         loop {
             let sent = self.signed(command, timeout).await?;
             let request = ClientRequest::Write(sent.clone());
-            let answer = self.audited(request, timeout, |effect| Change::of(&sent, effect)).await?;
+            let answer = self.audited(request, timeout, |effect| Act::of(&sent, effect)).await?;
             let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = &answer.body else {
                 return Ok(answer);
             };
@@ -423,7 +423,7 @@ impl Api {
             (Command::Once(..), None) => ApiError { certainty: Some(Certainty::Unknown), ..error },
             _ => error.not_applied(),
         };
-        self.denied(error, Change::of(command, None))
+        self.denied(error, Act::of(command, None))
     }
 
     /// Asks the node for a change, and notes it in the audit log: afterwards and, if that is required, before. `change`: what
@@ -435,12 +435,12 @@ impl Api {
         &self,
         request: ClientRequest,
         timeout: Option<Duration>,
-        change: impl Fn(Option<&Effect>) -> Option<Change>,
+        change: impl Fn(Option<&Effect>) -> Option<Act>,
     ) -> Result<ClientResponse, ApiError> {
         self.announce(|| change(None))?;
         let mut unanswered = self.audit.as_deref().and_then(|audit| {
             let change = change(None)?.by(|| self.acting(None));
-            Some(Unanswered { audit, from: request_budget::from(), change: Some(change) })
+            Some(Unanswered { audit, from: budget::from(), change: Some(change) })
         });
         let answer = self.handle.request(request, timeout).await;
         if let Some(unanswered) = &mut unanswered {
@@ -454,7 +454,7 @@ impl Api {
     pub(super) fn note(
         &self,
         answer: &Result<ClientResponse, RequestError>,
-        change: impl FnOnce(Option<&Effect>) -> Option<Change>,
+        change: impl FnOnce(Option<&Effect>) -> Option<Act>,
     ) {
         let Some(audit) = &self.audit else { return };
         let (effect, revision) = match answer {
@@ -471,7 +471,7 @@ impl Api {
         };
         if let Some(change) = change(effect) {
             let guard = answer.as_ref().ok().and_then(|answer| answer.guard.as_deref());
-            audit.note(request_budget::from(), &change.by(|| self.acting(guard)), revision);
+            audit.note(budget::from(), &change.by(|| self.acting(guard)), revision);
         }
     }
 
@@ -479,10 +479,10 @@ impl Api {
     ///
     /// # Errors
     /// The audit log cannot be written.
-    pub(super) fn announce(&self, change: impl FnOnce() -> Option<Change>) -> Result<(), ApiError> {
+    pub(super) fn announce(&self, change: impl FnOnce() -> Option<Act>) -> Result<(), ApiError> {
         let Some(audit) = &self.audit else { return Ok(()) };
         let Some(change) = change() else { return Ok(()) };
-        let noted = audit.begin(request_budget::from(), &change.by(|| self.acting(None)));
+        let noted = audit.begin(budget::from(), &change.by(|| self.acting(None)));
         noted.map_err(|error| ApiError::not_noted(&error))
     }
 
@@ -503,10 +503,10 @@ impl Api {
     }
 
     /// Counts and notes a request that the rights refuse. `change`: what it would have changed.
-    fn denied(&self, error: ApiError, change: Option<Change>) -> ApiError {
+    fn denied(&self, error: ApiError, change: Option<Act>) -> ApiError {
         self.denials.count(&error);
         if let Some(audit) = &self.audit {
-            audit.refused(request_budget::from(), self.acting(None), change);
+            audit.refused(budget::from(), self.acting(None), change);
         }
         error
     }
@@ -599,7 +599,7 @@ impl Api {
 struct Unanswered<'a> {
     audit: &'a Audit,
     from: Option<IpAddr>,
-    change: Option<Change>,
+    change: Option<Act>,
 }
 
 impl Drop for Unanswered<'_> {

@@ -6,8 +6,8 @@ use std::time::UNIX_EPOCH;
 use lograft_types::ClusterId;
 
 use crate::config::HttpUrl;
+use crate::port::Audience;
 use crate::proto::v1;
-use crate::server::ports::Audience;
 use crate::tls::Tls;
 
 /// The ports of a node.

@@ -16,8 +16,8 @@ use super::convert::header;
 use super::keys::with_key;
 use super::offload::{KEY_BYTES, offload};
 use super::{Api, ApiError, work};
+use crate::budget::tenants::{Pool, is_fair};
 use crate::proto::v1;
-use crate::tenants::{Pool, is_fair};
 
 /// The most leases, or attached keys, in one response.
 const MAX_LISTED: usize = 1000;

@@ -46,14 +46,14 @@ use tokio::time::Instant;
 use tracing::{Instrument, Span, debug_span};
 
 use crate::actor::NodeHandle;
-use crate::audit::{Audit, Change};
-use crate::metrics::Stage;
+use crate::actor::snapshot_files::SnapshotFiles;
+use crate::budget;
+use crate::budget::tenants::{Pool, Share, Tenant};
+use crate::observe::audit::{Act, Audit};
+use crate::observe::metrics::Stage;
 use crate::peer::Neighbours;
 use crate::proto::v1;
-use crate::request_budget;
 use crate::shared_answer::SharedAnswer;
-use crate::snapshot_files::SnapshotFiles;
-use crate::tenants::{Pool, Share, Tenant};
 use crate::tls::today;
 
 pub(crate) use exposure::Exposure;
@@ -74,7 +74,7 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Api {
     handle: NodeHandle,
-    databases: SnapshotFiles,
+    files: SnapshotFiles,
     /// A permit for each backup.
     backups: Arc<Semaphore>,
     /// How long the receiver of a backup may take nothing.
@@ -101,14 +101,14 @@ pub struct Api {
 }
 
 impl Api {
-    /// Serves requests to the node of `handle`, whose database files are `databases`. `version` is the program's
+    /// Serves requests to the node of `handle`, whose database files are `files`. `version` is the program's
     /// version.
-    pub fn new(handle: NodeHandle, databases: SnapshotFiles, version: &'static str) -> Self {
+    pub fn new(handle: NodeHandle, files: SnapshotFiles, version: &'static str) -> Self {
         let backups = Arc::new(Semaphore::new(backup::MAX_BACKUPS));
         let (stall, progress) = (backup::STALL, watch::PROGRESS);
         Self {
             handle,
-            databases,
+            files,
             backups,
             stall,
             progress,
@@ -246,7 +246,7 @@ impl Api {
         }
         let selection = keys::selection(list, self.limits())?;
         self.may_ask_for(&selection.range).await?;
-        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let _place = budget::for_list(self.tenant(), until).await?;
         let request = if selection.is_search() {
             ClientRequest::View { consistency }
         } else {
@@ -323,7 +323,7 @@ impl Api {
             Some(Bytes::copy_from_slice(key))
         };
         let until = self.deadline(timeout);
-        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let _place = budget::for_list(self.tenant(), until).await?;
         let Some(next) = self.search(cost_bytes, until, next).await? else { return Ok(false) };
         range.end = Some(next);
         Ok(true)
@@ -362,7 +362,7 @@ impl Api {
             let ResponseBody::Applied(outcome) = answer.body else { return Err(ApiError::misfit()) };
             return Ok((answer.header, outcome.effect));
         }
-        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let _place = budget::for_list(self.tenant(), until).await?;
         let (header, store) = self.view(consistency, timeout).await?;
         let guard = store.guard().map(AsRef::as_ref);
         self.permit(guard, |access, user| access.lacks_for_txn(user, &txn, level::RIGHTS))?;
@@ -388,7 +388,7 @@ impl Api {
 
     /// Waits until the caller has room for a response of so many bytes.
     async fn room_for(&self, bytes: usize, until: Instant) -> Result<(), RequestError> {
-        request_budget::for_response(|| self.tenant(), bytes, until).await
+        budget::for_response(|| self.tenant(), bytes, until).await
     }
 
     /// Waits for a place among the Lists, if work on so many bytes leaves this thread.
@@ -396,7 +396,7 @@ impl Api {
         if !offload::is_large(bytes) {
             return Ok(None);
         }
-        Ok(request_budget::for_list(self.tenant(), self.deadline(timeout)).await?)
+        Ok(budget::for_list(self.tenant(), self.deadline(timeout)).await?)
     }
 
     /// Whether this node knows all that the cluster has acknowledged until now. Many who ask at the same time share an answer,
@@ -451,7 +451,7 @@ impl Api {
             "" => None,
             named => Some(convert::member_named(named, &members)?.id),
         };
-        let change = |_: Option<&Effect>| Some(Change::of_leader(request.to.clone()));
+        let change = |_: Option<&Effect>| Some(Act::of_leader(request.to.clone()));
         let answer = self.audited(ClientRequest::HandOver { to }, timeout, change).await?;
         convert::transfer_leadership_response(answer, &members)
     }
@@ -470,7 +470,7 @@ impl Api {
         let request = convert::member_change_request(request)?;
         self.confirm(Right::Operate, timeout).await?;
         self.check_scheme(&request).await?;
-        let answer = self.audited(request.clone(), timeout, |_| Change::of_members(&request)).await?;
+        let answer = self.audited(request.clone(), timeout, |_| Act::of_members(&request)).await?;
         // The change is made, even if the node stops now and its status is missing from the response.
         let status = self.handle.status().await.ok();
         convert::member_change_response(answer, status.as_ref())

@@ -13,8 +13,8 @@ use rustix::process::nice;
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
+use crate::budget::tenants::{Pool, Share, Tenant};
 use crate::tasks::{boxed, done};
-use crate::tenants::{Pool, Share, Tenant};
 
 /// Larger pages are made on another thread. For smaller ones, handing over the work costs more than it saves.
 const LARGE_BYTES: usize = 64 << 10;

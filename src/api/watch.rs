@@ -21,9 +21,9 @@ use super::check::Invalid;
 use super::keys::{key, key_range, with_key};
 use super::offload::{KEY_BYTES, Place, is_large};
 use super::{Api, ApiError, convert, search_cost_bytes};
-use crate::change_feed::{MAX_WATCHES, NoFeed, Subscription};
+use crate::actor::change_feed::{MAX_WATCHES, NoFeed, Subscription};
+use crate::budget::{self, StreamTicket, stream_ticket};
 use crate::proto::{EncodedWatchResponse, v1};
-use crate::request_budget::{self, StreamExchange, of_a_stream};
 
 /// How often a watch without changes tells its progress, if its client wants to know.
 pub const PROGRESS: Duration = Duration::from_secs(10);
@@ -45,7 +45,7 @@ pub struct Watch {
     api: Api,
     /// Who watches. They may lose the right meanwhile.
     caller: Option<Caller>,
-    exchange: StreamExchange,
+    ticket: StreamTicket,
     wanted: Wanted,
     progress: Duration,
     /// When the last response was made; `None`: there was none.
@@ -135,7 +135,7 @@ impl Api {
             subscription,
             api: self.clone(),
             caller: Caller::current(),
-            exchange: of_a_stream(),
+            ticket: stream_ticket(),
             wanted,
             progress,
             last: None,
@@ -215,8 +215,8 @@ impl Watch {
     /// The node stops, or the changes are gone and the client does not want a difference.
     pub async fn next(&mut self) -> Result<WatchMessage, ApiError> {
         // What it takes counts for the client, as for any other request.
-        let (caller, exchange) = (self.caller.clone(), self.exchange.exchange());
-        let next = request_budget::within(exchange, self.next_message());
+        let (caller, ticket) = (self.caller.clone(), self.ticket.ticket());
+        let next = budget::within(ticket, self.next_message());
         match caller {
             Some(caller) => caller.scope(next).await,
             None => next.await,
@@ -265,7 +265,7 @@ impl Watch {
                     if let Some(news) = self.catch_up().await?
                         && let Some(news) = self.wanted(news)
                     {
-                        self.exchange.for_news(self.subscription.tenant(), news.cost_bytes()).await;
+                        self.ticket.for_response(self.subscription.tenant(), news.cost_bytes()).await;
                         break news;
                     }
                 }
@@ -283,7 +283,7 @@ impl Watch {
     /// Looks into the window when it is this watch's turn. There is room to send the changes that it returns.
     async fn read(&mut self) -> Result<Reading, NoFeed> {
         let response_bytes = self.api.limits().watch_response_bytes;
-        let Self { subscription, exchange, wanted, .. } = self;
+        let Self { subscription, ticket, wanted, .. } = self;
         loop {
             subscription.queue.turn().await;
             let known = subscription.watcher.position();
@@ -297,13 +297,13 @@ impl Watch {
                 Reading::Nothing | Reading::Early(_) => (0, 0),
             };
             subscription.queue.spend(LOOK_BYTES + work_bytes);
-            if exchange.has_room(sent_bytes) {
+            if ticket.has_room(sent_bytes) {
                 return Ok(reading);
             }
             // Thousands may wait, so none keeps the changes meanwhile: it reads them again.
             drop(reading);
             subscription.watcher = Watcher::new(subscription.watcher.range().clone(), known);
-            exchange.for_news(subscription.tenant(), sent_bytes).await;
+            ticket.for_response(subscription.tenant(), sent_bytes).await;
         }
     }
 

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{Api, ApiError, Certainty};
 use crate::actor::NodeHandle;
+use crate::budget::tenants::{Pool, Share};
 use crate::tasks::spawn;
-use crate::tenants::{Pool, Share};
 
 /// How many keys the transactions of one user may look at that this node has sent and not answered yet.
 ///
@@ -139,8 +139,8 @@ mod tests {
     use lograft_node::Limits;
 
     use super::*;
+    use crate::budget::tenants::Tenant;
     use crate::scripted_node::{api, node};
-    use crate::tenants::Tenant;
 
     #[tokio::test]
     async fn work_counts_until_the_nodes_have_done_what_was_written_before() {

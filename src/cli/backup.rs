@@ -7,12 +7,12 @@ use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::backup::{Arrived, BackupError, IncomingBackup};
+use crate::backup::receiver::{Arrived, BackupError, IncomingBackup};
+use crate::backup::restore::{RestoreError, restore as restore_into};
+use crate::backup::source::STDIN;
+use crate::backup::verify::{FileFacts, VerifyError, verify as verify_path};
 use crate::client::Chunks;
 use crate::config::ServerConfig;
-use crate::restore::{RestoreError, restore as restore_into};
-use crate::source::STDIN;
-use crate::verify::{FileFacts, VerifyError, verify as verify_path};
 
 use lograft_cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
 

@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 use super::exit::{Code, Failure};
 use super::output::{self, quoted};
 use crate::client::TlsFiles;
-use crate::systemd;
+use crate::server::systemd;
 use child::{Event, Keeper, Stop};
 use lograft_cli::command_line::ClusterArgs;
 use plan::Plan;
@@ -240,7 +240,7 @@ fn ready_text(plan: &Plan) -> String {
     )
 }
 
-/// For `tests/fuzz`: checks what must hold for all accepted arguments.
+/// For `proof/fuzz`: checks what must hold for all accepted arguments.
 ///
 /// # Panics
 /// If a plan is made that cannot be carried out.

@@ -20,10 +20,10 @@ use lograft_cli::verbs::{self, connect_to};
 
 use super::exit::{Code, Failure};
 use super::{output, render};
+use crate::backup::verify::{VerifyError, verify};
 use crate::client::diagnosis::{self, Asked, Finding, Grade, SLOW_FLUSH};
 use crate::client::{Answers, HttpUrl};
 use crate::proto::v1;
-use crate::verify::{VerifyError, verify};
 
 /// A node with fewer descriptors turns clients away early.
 const FEW_DESCRIPTORS: u64 = 4096;

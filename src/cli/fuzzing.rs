@@ -1,4 +1,4 @@
-//! For `tests/fuzz`: any bytes as a command line.
+//! For `proof/fuzz`: any bytes as a command line.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -15,7 +15,7 @@ use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::{Directory, DirectoryError, HostOs, RecordKind};
 use lograft_types::{EntryId, EntryKind};
 
-use crate::snapshot_files;
+use crate::actor::snapshot_files;
 
 use super::exit::{Code, Failure, say};
 use super::output;

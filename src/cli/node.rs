@@ -7,8 +7,8 @@ use tracing::{error, warn};
 
 use crate::actor::ActorEnd;
 use crate::config::ServerConfig;
+use crate::server::systemd;
 use crate::server::{Server, StartError};
-use crate::systemd;
 use lograft_node::HaltReason;
 
 use super::exit::{Code, Failure, say};

@@ -20,7 +20,7 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use crate::actor::NodeHandle;
 use crate::api::ApiError;
 use crate::api::caller::tenant;
-use crate::request_budget;
+use crate::budget;
 use crate::shared_answer::SharedAnswer;
 
 /// How often a watch looks, and how old the answer may be that it gets.
@@ -116,7 +116,7 @@ impl Health for HealthService {
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let tenant = tenant(self.handle.feed().guard().as_deref());
-        let place = request_budget::begin_stream(tenant).map_err(ApiError::from)?;
+        let place = budget::begin_stream(tenant).map_err(ApiError::from)?;
         let watched = self.find(&request.into_inner().service);
         let (handle, last) = (self.handle.clone(), self.last.clone());
         let start = (handle, last, place, None);

@@ -9,9 +9,9 @@ use tonic::{Request, Response, Streaming};
 use super::deadline;
 use crate::api::caller::Caller;
 use crate::api::{Api, ApiError};
+use crate::budget;
 use crate::proto::v1;
 use crate::proto::v1::lease_server::Lease;
-use crate::request_budget;
 
 /// How many keep-alives of one stream may be under way. More wait in the connection.
 ///
@@ -46,12 +46,12 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<v1::KeepAliveRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, tonic::Status> {
-        let place = request_budget::begin_stream(self.0.tenant()).map_err(ApiError::from)?;
-        let (api, caller, exchange) = (self.0.clone(), Caller::current(), request_budget::current());
+        let place = budget::begin_stream(self.0.tenant()).map_err(ApiError::from)?;
+        let (api, caller, ticket) = (self.0.clone(), Caller::current(), budget::current());
         let answered = request.into_inner().map(move |asked| {
-            let (api, caller, exchange) = (api.clone(), caller.clone(), exchange.clone());
+            let (api, caller, ticket) = (api.clone(), caller.clone(), ticket.clone());
             async move {
-                let answered = request_budget::within(exchange, api.keep_alive(asked?, None));
+                let answered = budget::within(ticket, api.keep_alive(asked?, None));
                 Ok::<_, tonic::Status>(match caller {
                     Some(caller) => caller.scope(answered).await?,
                     None => answered.await?,

@@ -6,7 +6,6 @@
 mod auth;
 mod cluster;
 mod deadline;
-mod framing;
 mod health;
 mod kv;
 mod lease;
@@ -19,7 +18,6 @@ use axum::http::header::CONTENT_TYPE;
 
 pub use auth::AuthService;
 pub use cluster::ClusterService;
-pub(crate) use framing::PartialMessage;
 pub use health::HealthService;
 pub use kv::KvService;
 pub use lease::LeaseService;

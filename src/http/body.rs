@@ -12,7 +12,7 @@ use lograft_node::limits::Limits;
 use super::respond;
 use crate::api::check::{self, Invalid};
 use crate::api::{ApiError, fields};
-use crate::request_budget::NotReceived;
+use crate::port::body::NotReceived;
 
 /// A body over the limit is read and dropped up to this size, so that the client gets a response and not a
 /// broken connection.

@@ -1,4 +1,4 @@
-//! For `tests/fuzz`: any bytes as requests on the client port.
+//! For `proof/fuzz`: any bytes as requests on the client port.
 
 use std::cell::RefCell;
 

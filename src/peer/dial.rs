@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint, Error};
 
 use super::seal::seal;
-use crate::change_feed::ChangeFeed;
+use crate::actor::change_feed::ChangeFeed;
 use crate::client::net::{self, Duplex};
 use crate::config::HttpUrl;
 use crate::proto::v1;

@@ -1,4 +1,4 @@
-//! For `tests/fuzz`: any bytes as a message from a client or a peer.
+//! For `proof/fuzz`: any bytes as a message from a client or a peer.
 
 use lograft_kv::Command;
 use lograft_node::limits::{KIB, Limits};

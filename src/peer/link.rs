@@ -44,7 +44,7 @@ use crate::tasks::{blocking, spawn};
 use lograft_client::wording;
 
 /// The first and the longest pause before another attempt to connect to a URL. A new node waits longer for somebody who
-/// looks for it there ([`crate::join`]).
+/// looks for it there ([`crate::peer::join`]).
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
 
 /// How long a peer has at least to answer a handshake.

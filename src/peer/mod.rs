@@ -8,6 +8,7 @@
 mod dial;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+pub mod join;
 mod link;
 mod neighbours;
 mod proof;

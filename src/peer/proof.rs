@@ -21,7 +21,7 @@ use tonic::Request;
 
 use super::dial::Dialer;
 use crate::actor::PeerHandle;
-use crate::join;
+use crate::peer::join;
 use crate::shared_answer::SharedAnswer;
 use crate::tls::Certificate;
 

@@ -28,8 +28,8 @@ use super::proof::Proof;
 use super::service::{gone, refused};
 use super::wire;
 use crate::actor::PeerHandle;
+use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::proto::v1;
-use crate::snapshot_files::{SnapshotFiles, load_threads};
 use crate::tasks::{blocking, spawn};
 
 /// The largest database file that a node takes: far more than fits into a node's memory.
@@ -58,7 +58,7 @@ const CHECK_THREADS: usize = 2;
 #[derive(Clone, Debug)]
 pub(crate) struct Receiver {
     actor: PeerHandle,
-    databases: SnapshotFiles,
+    files: SnapshotFiles,
     incoming: Arc<Mutex<Incoming>>,
     /// Whose turn it is.
     turns: Arc<watch::Sender<Turn>>,
@@ -98,9 +98,9 @@ type Held = OwnedMutexGuard<Incoming>;
 
 impl Receiver {
     /// Receives for one node. When `stopping` becomes true, streams end.
-    pub(crate) fn new(actor: PeerHandle, databases: SnapshotFiles, stopping: watch::Receiver<bool>) -> Self {
+    pub(crate) fn new(actor: PeerHandle, files: SnapshotFiles, stopping: watch::Receiver<bool>) -> Self {
         let turns = Arc::new(watch::Sender::new(Turn::default()));
-        Self { actor, databases, incoming: Arc::default(), turns, stopping }
+        Self { actor, files, incoming: Arc::default(), turns, stopping }
     }
 
     /// Reads a stream, and returns the responses.
@@ -255,7 +255,7 @@ impl Stream<'_> {
             }
             Incoming::Part(_) | Incoming::Whole(..) | Incoming::Nothing => {}
         }
-        let dir = self.receiver.databases.clone();
+        let dir = self.receiver.files.clone();
         let begun = blocking(move || {
             // Its temporary file goes first.
             *held = Incoming::Nothing;
@@ -301,7 +301,7 @@ impl Stream<'_> {
                 assert_eq!(file.id, self.install.file.id, "the file that was announced");
                 return Ok(membership.clone());
             }
-            let (cluster, announced) = (self.receiver.databases.cluster(), self.install.file);
+            let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
             let stepped = blocking(move || {
                 let stepped = step(&mut held, cluster, announced);
                 if stepped.is_err() {

@@ -51,7 +51,7 @@ mod tests {
     use lograft_types::{Revision, Term};
 
     use super::*;
-    use crate::change_feed::ChangeFeed;
+    use crate::actor::change_feed::ChangeFeed;
     use crate::config::PortTls;
     use crate::peer::Dialer;
     use crate::scripted_node::{CLUSTER, NODE};

@@ -25,16 +25,16 @@ use super::proof::{Proof, Registry};
 use super::receive::Receiver;
 use super::seal::is_sealed;
 use super::wire;
+use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{ActorGone, ForwardResult, NodeHandle, PeerHandle};
 use crate::api::{Api, check};
-use crate::join::{Caller, Newcomer, Verdict, judge};
-use crate::log_limit::RecentLines;
+use crate::budget::tenants::Tenant;
+use crate::observe::rate_limited_log::RecentLines;
+use crate::peer::join::{Caller, Newcomer, Verdict, judge};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
-use crate::snapshot_files::SnapshotFiles;
 use crate::tasks::spawn;
-use crate::tenants::Tenant;
 use lograft_client::wording;
 
 /// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
@@ -69,7 +69,7 @@ type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, 
 impl RaftService {
     /// The service of one node.
     ///
-    /// It sends `introduction` in handshakes, and stores the database files of peers in `databases`.
+    /// It sends `introduction` in handshakes, and stores the database files of peers in `files`.
     ///
     /// When `stopping` becomes true, each stream of forwarded requests ends after the responses that it still has to
     /// deliver. The peer then closes the link. The stream of appends stays open until then: if it ended first, the peer
@@ -78,10 +78,10 @@ impl RaftService {
         actor: PeerHandle,
         handle: NodeHandle,
         introduction: Introduction,
-        databases: SnapshotFiles,
+        files: SnapshotFiles,
         stopping: watch::Receiver<bool>,
     ) -> Self {
-        let receiver = Receiver::new(actor.clone(), databases, stopping.clone());
+        let receiver = Receiver::new(actor.clone(), files, stopping.clone());
         let dialer = Arc::default();
         let said = Arc::default();
         let doubted_until = Instant::now();

@@ -14,9 +14,9 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
 use super::{Courier, Dialer, Link};
+use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{PeerHandle, PeerOutlets};
-use crate::metrics::Metrics;
-use crate::snapshot_files::SnapshotFiles;
+use crate::observe::metrics::Metrics;
 
 /// Starts the links of a node. See the [module](self).
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Supervisor {
     outlets: mpsc::UnboundedReceiver<PeerOutlets>,
     actor: PeerHandle,
     dialer: Dialer,
-    databases: SnapshotFiles,
+    files: SnapshotFiles,
     reader: LogReader<HostOs>,
     introduction: Introduction,
     silence: Duration,
@@ -35,13 +35,13 @@ pub struct Supervisor {
 impl Supervisor {
     /// A supervisor for the peers that come out of `outlets`.
     ///
-    /// `dialer` connects to them. Database files are read from `databases`, and older entries with `reader`. Each link
+    /// `dialer` connects to them. Database files are read from `files`, and older entries with `reader`. Each link
     /// introduces this node with `introduction`. A peer that is silent for `silence` is considered dead.
     pub(crate) fn new(
         outlets: mpsc::UnboundedReceiver<PeerOutlets>,
         actor: PeerHandle,
         dialer: Dialer,
-        databases: SnapshotFiles,
+        files: SnapshotFiles,
         reader: LogReader<HostOs>,
         introduction: Introduction,
         silence: Duration,
@@ -50,7 +50,7 @@ impl Supervisor {
             outlets,
             actor,
             dialer,
-            databases,
+            files,
             reader,
             introduction,
             silence,
@@ -86,7 +86,7 @@ impl Supervisor {
             urls: urls.clone(),
             dialer: self.dialer.clone(),
             actor: self.actor.clone(),
-            databases: self.databases.clone(),
+            files: self.files.clone(),
             transfers,
         };
         self.tasks.spawn(courier.run().boxed());

@@ -18,9 +18,9 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::wire;
+use crate::actor::snapshot_files::SnapshotFiles;
 use crate::proto::v1;
 use crate::proto::v1::raft_server::{Raft, RaftServer};
-use crate::snapshot_files::SnapshotFiles;
 
 pub(super) const CLUSTER: ClusterId = crate::scripted_node::CLUSTER;
 /// The node under test.
@@ -79,10 +79,10 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, Snaps
         keys: store.len() as u64,
         needed_level: store.needed_level(),
     };
-    let databases = SnapshotFiles::new(dir, CLUSTER);
+    let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
-    let info = databases.write(order).await.expect("the disk works");
-    (databases.open_file(info.id).expect("it is there"), info)
+    let info = files.write(order).await.expect("the disk works");
+    (files.open_file(info.id).expect("it is there"), info)
 }
 
 /// The requests on a stream to the peer, and where the responses go.

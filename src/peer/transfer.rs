@@ -31,10 +31,10 @@ use tracing::{debug, info, warn};
 use super::dial::Dialer;
 use super::link;
 use super::wire::{self, InstallAnswer};
+use crate::actor::snapshot_files::{Pace, SnapshotFiles};
 use crate::actor::{ActorGone, PeerHandle};
 use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
-use crate::snapshot_files::{Pace, SnapshotFiles};
 use crate::tasks::blocking;
 use lograft_client::wording;
 
@@ -72,7 +72,7 @@ pub struct Courier {
     /// Where the end of each transfer is reported.
     pub actor: PeerHandle,
     /// The files of this node.
-    pub databases: SnapshotFiles,
+    pub files: SnapshotFiles,
     /// The transfer that is wanted now.
     pub transfers: watch::Receiver<Option<Transfer>>,
 }
@@ -191,8 +191,8 @@ impl Courier {
     /// Tells the node if the file that could not be transferred is damaged here. Otherwise the peer's disk or the network
     /// is to blame, and the same file is sent again.
     async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
-        let databases = self.databases.clone();
-        match blocking(move || databases.damage(id)).await {
+        let files = self.files.clone();
+        match blocking(move || files.damage(id)).await {
             Some(error) => self.actor.file_damaged(id, &error).await,
             None => Ok(()),
         }
@@ -203,8 +203,8 @@ impl Courier {
         transfer: Transfer,
         attempt: usize,
     ) -> Result<(Envelope, InstallSnapshotResponse), Failed> {
-        let databases = self.databases.clone();
-        let file = blocking(move || databases.open_file(transfer.id)).await?;
+        let files = self.files.clone();
+        let file = blocking(move || files.open_file(transfer.id)).await?;
         let info = SnapshotInfo::from(&file);
         let url = link::url(&self.urls.borrow(), attempt);
         let mut client =

@@ -21,9 +21,10 @@ use tonic::server::NamedService;
 use super::{Script, api, node};
 use crate::api::Api;
 use crate::client::net::Listener;
-use crate::server::connection::Patience;
-use crate::server::places::Shares;
-use crate::server::ports::{self, Audience, Grace, client_router, observer_router, peer_router};
+use crate::port::connection::Timeouts;
+use crate::port::connection_limit::ConnectionLimits;
+use crate::port::{self, Audience, Grace};
+use crate::server::routes::{client_router, observer_router, peer_router};
 use crate::tls::Tls;
 
 /// Longer than any request of a test takes.
@@ -39,22 +40,22 @@ pub(crate) struct Port {
 
 impl Port {
     pub(crate) async fn open(limits: Limits) -> Self {
-        Self::open_with(limits, 1000, Patience::default()).await
+        Self::open_with(limits, 1000, Timeouts::default()).await
     }
 
     /// With a place for this many connections, and with these time limits.
-    pub(crate) async fn open_with(limits: Limits, connections: usize, patience: Patience) -> Self {
+    pub(crate) async fn open_with(limits: Limits, connections: usize, timeouts: Timeouts) -> Self {
         let (api, script) = api(limits);
         let routes = client_router(api);
-        let port = ports::Port::new(Audience::Clients, routes, &limits, connections, GRACE);
-        Self::serve(script, port.with_patience(patience)).await
+        let port = port::Port::new(Audience::Clients, routes, &limits, connections, GRACE);
+        Self::serve(script, port.with_timeouts(timeouts)).await
     }
 
     /// Of a node that is of this cluster.
     pub(crate) async fn open_in(cluster: ClusterId) -> Self {
         let limits = Limits::default();
         let (api, script) = api(limits);
-        let port = ports::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
         Self::serve(script, port.of_cluster(cluster)).await
     }
 
@@ -62,22 +63,22 @@ impl Port {
     pub(crate) async fn open_tls(tls: Arc<Tls>) -> Self {
         let limits = Limits::default();
         let (api, script) = api(limits);
-        let port = ports::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
         Self::serve(script, port.with_tls(Some(tls))).await
     }
 
     /// The client port of this scripted node.
     pub(crate) async fn open_api((api, script): (Api, Script)) -> Self {
         let limits = Limits::default();
-        let port = ports::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
         Self::serve(script, port).await
     }
 
     /// The port for observers of this scripted node, with as many places as 1024 file descriptors allow.
     pub(crate) async fn open_for_observers((api, script): (Api, Script)) -> Self {
         let limits = Limits::default();
-        let places = Shares::of(1024, None, true).clients;
-        let port = ports::Port::new(Audience::Observers, observer_router(api), &limits, places, GRACE);
+        let places = ConnectionLimits::of(1024, None, true).clients;
+        let port = port::Port::new(Audience::Observers, observer_router(api), &limits, places, GRACE);
         Self::serve(script, port).await
     }
 
@@ -85,14 +86,14 @@ impl Port {
     pub(crate) async fn open_peers(limits: Limits) -> Self {
         let (handle, script) = node(limits);
         let routes = peer_router(handle, NoRaft);
-        Self::serve(script, ports::Port::new(Audience::Peers, routes, &limits, 1000, GRACE)).await
+        Self::serve(script, port::Port::new(Audience::Peers, routes, &limits, 1000, GRACE)).await
     }
 
-    async fn serve(script: Script, port: ports::Port) -> Self {
+    async fn serve(script: Script, port: port::Port) -> Self {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
-        let server = tokio::spawn(ports::serve(listener, port, async {
+        let server = tokio::spawn(port::serve(listener, port, async {
             let _ = stopped.await;
         }));
         Self { address, script, stop: Some(stop), server }

@@ -15,18 +15,19 @@ use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
-use super::hosts::Hosts;
-use super::ports::{Audience, Port, newcomer_router};
+use super::routes::newcomer_router;
 use super::{CLIENT_GRACE, PEER_GRACE, PortsTls, StartError, bind, shares};
+use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::api::ApiError;
 use crate::client::HttpUrl;
 use crate::config::{ConfigError, Existing, Founded, ServerConfig};
 use crate::grpc::Reworded;
-use crate::join::{Introduced, Joined, MAX_CALLERS, Newcomer, NewcomerService, Outcome};
 use crate::peer::Dialer;
+use crate::peer::join::{Introduced, JoinResult, Joined, MAX_CALLERS, Newcomer, NewcomerService};
+use crate::port::hosts::Hosts;
+use crate::port::{Audience, Port};
 use crate::proto::v1::raft_server::RaftServer;
-use crate::snapshot_files::{SnapshotFiles, load_threads};
-use crate::systemd;
+use crate::server::systemd;
 
 /// A node that founded a cluster by itself gives way to another cluster's member for so long, in seconds.
 ///
@@ -227,16 +228,21 @@ pub(super) async fn become_member(
     // The ports are bound again when the node serves.
     ports.shutdown().await;
     directory.update(match outcome? {
-        Outcome::Founder(others) => founder(config, new, &others)?,
+        JoinResult::Founder(others) => founder(config, new, &others)?,
         // The others have counted on this directory, and have begun.
-        Outcome::Joined(joined) if is_restored && joined.identity == new.identity() => {
+        JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
             founder(config, new, &BTreeMap::new())?
         }
-        Outcome::Joined(_) if is_restored => {
+        JoinResult::Joined(_) if is_restored => {
             let why = "its cluster exists already: a node that joins it needs an empty directory";
             return Err(ConfigError::OtherDirectory(format!("{}: {why}", directory.path().display())).into());
         }
-        Outcome::Joined(Joined { identity: Identity { cluster, node }, added_index, members, founders }) => {
+        JoinResult::Joined(Joined {
+            identity: Identity { cluster, node },
+            added_index,
+            members,
+            founders,
+        }) => {
             Meta {
                 cluster_id: cluster,
                 node_id: node,
@@ -322,7 +328,7 @@ fn damaged(dir: &Path, name: &str, database: &Database, error: LogError) -> Star
 /// A data directory, read and ready to be written.
 pub(super) struct Opened {
     pub(super) directory: Directory,
-    pub(super) databases: SnapshotFiles,
+    pub(super) files: SnapshotFiles,
     pub(super) database: Database,
     pub(super) log: Log<HostOs>,
     pub(super) recovered: Recovered,
@@ -333,10 +339,10 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
     let meta = directory.meta().expect("the directory has an identity");
     let identity = meta.identity();
     directory.check_log()?;
-    let databases = SnapshotFiles::new(directory.path(), identity.cluster);
+    let files = SnapshotFiles::new(directory.path(), identity.cluster);
     // The disk reads the log while the processor loads the database file.
     let fresh = Log::refresh(HostOs, directory.path())?;
-    let mut database = databases.open(&meta.members)?;
+    let mut database = files.open(&meta.members)?;
     database.membership = database.membership.with_founders(&meta.founders);
     let options = LogOptions {
         min_segment_bytes: config.limits.min_segment_bytes,
@@ -370,5 +376,5 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         term = recovered.hard_state.term.get(),
         "recovered the log"
     );
-    Ok(Opened { directory, databases, database, log, recovered })
+    Ok(Opened { directory, files, database, log, recovered })
 }

@@ -4,16 +4,11 @@
 //! open ports. Otherwise a node could make a promise based on data that is only in the page cache, and then lose that
 //! data.
 
-pub(crate) mod connection;
+mod address;
 mod directory;
-mod frames;
-mod gathered;
-mod handshakes;
-mod hosts;
-mod moving;
-pub(crate) mod places;
-pub(crate) mod ports;
 mod rights;
+pub(crate) mod routes;
+pub(crate) mod systemd;
 
 use std::net::SocketAddr;
 use std::num::NonZero;
@@ -27,24 +22,25 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
+use address::OwnAddress;
 use directory::{Opened, become_member, open};
-use hosts::Hosts;
-use moving::Whereabouts;
-use places::Shares;
-use ports::{Audience, Grace, Port, client_router, observer_router, peer_router};
+use routes::{client_router, observer_router, peer_router};
 
-use crate::actor::{Actor, ActorEnd, NodeHandle, OpenedDisk};
+use crate::actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use crate::api::{Api, Exposure};
-use crate::audit::Audit;
 use crate::client::net::Listener;
 use crate::config::{ConfigError, HttpUrl, PortTls, ServerConfig, Timings};
-use crate::join::NotAwaited;
-use crate::metrics::{Metrics, Stage};
+use crate::observe::audit::Audit;
+use crate::observe::metrics::{Metrics, Stage};
+use crate::observe::traces::Traces;
+use crate::peer::join::NotAwaited;
 use crate::peer::{Dialer, Neighbours, RaftService, Supervisor};
+use crate::port::connection_limit::ConnectionLimits;
+use crate::port::hosts::Hosts;
+use crate::port::{Audience, Bound, Grace, Port};
 use crate::proto::v1::raft_server::RaftServer;
 use crate::tasks::blocking;
 use crate::tls::{self, Tls};
-use crate::traces::Traces;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{HaltReason, Introduction, NodeConfig};
 use lograft_os::process::descriptor_limit;
@@ -56,9 +52,6 @@ use lograft_storage::{
 
 pub use directory::found_directory;
 pub(crate) use directory::{check_backup, check_standing, new_incarnation, open_directory};
-
-/// The length of the core's tick.
-pub const TICK_MS: u64 = 10;
 
 /// How long client connections may take to receive their last responses.
 const CLIENT_GRACE: Grace = Grace(Duration::from_secs(1));
@@ -238,7 +231,7 @@ impl Server {
             }
             return Err(error);
         }
-        let Opened { directory, databases, database, log, recovered } = open(&config, directory)?;
+        let Opened { directory, files, database, log, recovered } = open(&config, directory)?;
         let reader = log.reader();
         let traces = config.otlp_endpoint.as_ref().map(|collector| {
             Traces::new(collector, &config.name)
@@ -260,10 +253,9 @@ impl Server {
 
         let node = node_config(&config, directory.meta());
         let meta = directory.meta().expect("the directory has an identity");
-        let whereabouts = Whereabouts::of(&config, meta);
-        let introduction = introduction(&node, &whereabouts);
-        let files = databases.clone();
-        let disk = OpenedDisk { databases, database, recovered, log, reader: reader.clone() };
+        let own_address = OwnAddress::of(&config, meta);
+        let introduction = introduction(&node, &own_address);
+        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
         let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
 
         let (stop_ports, stopping) = watch::channel(false);
@@ -321,7 +313,7 @@ impl Server {
             background.spawn(rights::disable(api).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
-        moving.spawn(whereabouts.announce(handle.clone(), dialer));
+        moving.spawn(own_address.announce(handle.clone(), dialer));
         let (stop_actor, stop) = oneshot::channel();
         let actor = tokio::spawn(actor.run(async {
             // A dropped sender means stop, too.
@@ -391,7 +383,7 @@ impl Server {
             // Without one of these the node would stay up but unreachable, and nothing would report it.
             () = raise_panics(&mut self.background) => unreachable!("it ends only by a panic"),
             () = raise_panics(&mut self.ports) => unreachable!("it ends only by a panic"),
-            () = moving::remember(&mut self.moving, &mut self.directory) => unreachable!("it never ends"),
+            () = address::remember(&mut self.moving, &mut self.directory) => unreachable!("it never ends"),
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &end {
@@ -497,7 +489,7 @@ fn node_config(config: &ServerConfig, meta: Option<&Meta>) -> NodeConfig {
         name: meta.name.clone(),
         client_urls: client_urls(config),
         is_restored: meta.restored_from.is_some(),
-        listed_peers: moving::listed_peers(config, meta),
+        listed_peers: address::listed_peers(config, meta),
         peers_are_proved: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),
         feature_level: config.feature_level,
@@ -519,23 +511,24 @@ fn node_config(config: &ServerConfig, meta: Option<&Meta>) -> NodeConfig {
 }
 
 /// What a node says about itself to others.
-fn introduction(node: &NodeConfig, whereabouts: &Whereabouts) -> Introduction {
+fn introduction(node: &NodeConfig, own_address: &OwnAddress) -> Introduction {
     Introduction {
         name: node.name.clone(),
         client_urls: node.client_urls.clone(),
-        peer_urls: whereabouts.peer_urls.clone(),
+        peer_urls: own_address.peer_urls.clone(),
         feature_level: node.feature_level,
         incarnation: node.incarnation,
         added_index: node.added_index,
-        run_id: whereabouts.run_id,
+        run_id: own_address.run_id,
         has_peer_tls: node.has_peer_tls,
     }
 }
 
 /// How many connections each port may have.
-fn shares(config: &ServerConfig) -> Shares {
+fn shares(config: &ServerConfig) -> ConnectionLimits {
     let descriptors = descriptor_limit();
-    let shares = Shares::of(descriptors, config.max_connections, !config.listen_metrics_urls.is_empty());
+    let shares =
+        ConnectionLimits::of(descriptors, config.max_connections, !config.listen_metrics_urls.is_empty());
     if let Some(asked) = config.max_connections.filter(|asked| shares.clients < *asked) {
         warn!(
             asked,
@@ -550,9 +543,6 @@ fn shares(config: &ServerConfig) -> Shares {
 fn client_urls(config: &ServerConfig) -> Vec<String> {
     config.advertise_client_urls.iter().map(HttpUrl::to_string).collect()
 }
-
-/// A listener, and where it listens according to the settings.
-type Bound = (Listener, HttpUrl);
 
 async fn bind(urls: Vec<HttpUrl>, what: &'static str, flag: &'static str) -> Result<Vec<Bound>, StartError> {
     let mut bound = Vec::new();

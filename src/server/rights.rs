@@ -10,7 +10,7 @@ use lograft_node::{ClientRequest, Consistency, RequestError, ResponseBody};
 use tracing::warn;
 
 use crate::api::{Api, ApiError};
-use crate::audit::Change;
+use crate::observe::audit::Act;
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ async fn try_to_disable(api: &Api) -> Result<(), ApiError> {
     let disable =
         Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
     let is_made = |effect: Option<&Effect>| !matches!(effect, Some(Effect::Refused(_)));
-    let change = |effect: Option<&Effect>| is_made(effect).then(Change::of_disabled_rights);
+    let change = |effect: Option<&Effect>| is_made(effect).then(Act::of_disabled_rights);
     let answer = api.audited(ClientRequest::Write(disable), None, change).await?;
     if let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = answer.body {
         // The operator was removed meanwhile: there is another one.

@@ -11,6 +11,7 @@
 
 mod certificate;
 mod member;
+pub(crate) mod reload;
 #[cfg(test)]
 mod tests;
 
@@ -38,7 +39,6 @@ pub(crate) use lograft_client::tls::today;
 
 use crate::client::net::Stream;
 use crate::config::PortTls;
-use crate::reload;
 use crate::tasks::blocking;
 
 /// How often the files are looked at.

@@ -4,7 +4,7 @@ use lograft_node::limits::Limits;
 use tonic::Code;
 
 use super::*;
-use crate::audit::Audit;
+use crate::observe::audit::Audit;
 use crate::proto::v1;
 use crate::scripted_node;
 

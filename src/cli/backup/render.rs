@@ -6,11 +6,11 @@ use lograft_storage::database::BackupStamp;
 use lograft_storage::inspect::Problem;
 use serde_json::{Value, json};
 
+use crate::backup::restore::Restored;
+use crate::backup::verify::{FileFacts, FileFindings, Findings, LogFindings};
 use crate::cli::output::visible;
 use crate::cli::render::{line, table};
 use crate::proto::v1;
-use crate::restore::Restored;
-use crate::verify::{FileFacts, FileFindings, Findings, LogFindings};
 use lograft_cli::args::Format;
 use lograft_client::documents::{SnapshotDoc, id_text};
 

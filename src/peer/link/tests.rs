@@ -65,7 +65,7 @@ impl Bench {
             reader: log.reader(),
             introduction: testing::introduction(),
             silence: PATIENCE,
-            round_trips: crate::metrics::Metrics::default().round_trips("n2"),
+            round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
         };
         let link = tokio::spawn(link.run());
         Self { outbox, looked_for, actor, lane, peer, log, link, data }
@@ -320,7 +320,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         reader: bench.log.reader(),
         introduction: testing::introduction(),
         silence: PATIENCE,
-        round_trips: crate::metrics::Metrics::default().round_trips("n2"),
+        round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
     };
     let Err(broken) = link.connect("").await else { panic!("there is nothing to connect to") };
     assert!(matches!(broken, Broken::Connect(_)), "{broken}");

@@ -15,10 +15,11 @@ use crate::actor::PeerEvent;
 use crate::client::net::Listener;
 use crate::peer::RaftService;
 use crate::peer::testing::{self, CLUSTER, FILE_TERM};
+use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::v1::raft_client::RaftClient;
 use crate::proto::v1::raft_server::RaftServer;
 use crate::scripted_node;
-use crate::server::ports::{Audience, Grace, Port, peer_router, serve};
+use crate::server::routes::peer_router;
 
 const IDENTITY: Identity = Identity { cluster: CLUSTER, node: scripted_node::NODE };
 const LEADER: NodeId = NodeId::new(2);
@@ -110,9 +111,9 @@ impl Bench {
         let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let introduction = testing::introduction();
         let data = tempfile::tempdir().unwrap();
-        let databases = SnapshotFiles::new(data.path(), CLUSTER);
+        let files = SnapshotFiles::new(data.path(), CLUSTER);
         let (stop, stopping) = watch::channel(false);
-        let service = RaftService::new(port, handle.clone(), introduction, databases, stopping.clone());
+        let service = RaftService::new(port, handle.clone(), introduction, files, stopping.clone());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let routes = peer_router(handle, RaftServer::new(service));

@@ -17,10 +17,11 @@ use super::*;
 use crate::actor::{ClientMessage, PeerEvent, PendingForward};
 use crate::client::net::Listener;
 use crate::peer::testing;
+use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::v1::raft_client::RaftClient;
 use crate::proto::v1::raft_server::RaftServer;
 use crate::scripted_node;
-use crate::server::ports::{Audience, Grace, Port, peer_router, serve};
+use crate::server::routes::peer_router;
 
 const IDENTITY: Identity = Identity { cluster: scripted_node::CLUSTER, node: scripted_node::NODE };
 const PEER: NodeId = NodeId::new(2);
@@ -42,8 +43,8 @@ async fn open_for(
     let introduction = testing::introduction();
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
-    let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let service = RaftServer::new(RaftService::new(port, handle.clone(), introduction, databases, stopping));
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let service = RaftServer::new(RaftService::new(port, handle.clone(), introduction, files, stopping));
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port::new(Audience::Peers, peer_router(handle, service), &limits, 8, Grace(PATIENCE));

@@ -74,25 +74,17 @@ impl Bench {
             tick_ms: 10,
             seed: 7,
         };
-        let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+        let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
         let database = Database::empty(&[
             member(IDENTITY.node, Vec::new()),
             member(N2, vec![n2.url.clone()]),
             member(N3, Vec::new()),
         ]);
-        let disk =
-            OpenedDisk { databases: databases.clone(), database, recovered, log, reader: reader.clone() };
+        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
         let (actor, handle, peers, outlets) = Actor::new(config, disk, log_reports, Arc::default());
         let introduction = testing::introduction();
-        let supervisor = Supervisor::new(
-            outlets,
-            peers.clone(),
-            Dialer::default(),
-            databases,
-            reader,
-            introduction,
-            PATIENCE,
-        );
+        let supervisor =
+            Supervisor::new(outlets, peers.clone(), Dialer::default(), files, reader, introduction, PATIENCE);
         let supervisor = tokio::spawn(supervisor.run());
         let actor = tokio::spawn(actor.run(std::future::pending()));
         Self { handle, peers, n2, actor, supervisor, _data: data }
@@ -194,12 +186,12 @@ fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir)
     let (log, _) = Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
     let (begun, outlets) = mpsc::unbounded_channel();
     let (peers, _lane) = PeerHandle::new(IDENTITY, INCARNATION);
-    let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
     let supervisor = Supervisor::new(
         outlets,
         peers,
         Dialer::default(),
-        databases,
+        files,
         log.reader(),
         testing::introduction(),
         PATIENCE,

@@ -162,7 +162,7 @@ impl Bench {
             urls: watch::channel(peer.peer_urls.clone()).1,
             dialer: Dialer::default(),
             actor: actor.clone(),
-            databases: SnapshotFiles::new(data.path(), CLUSTER),
+            files: SnapshotFiles::new(data.path(), CLUSTER),
             transfers: transfers_wanted,
         };
         let courier = tokio::spawn(courier.run());
@@ -419,7 +419,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
         reader: log.reader(),
         introduction: testing::introduction(),
         silence: WAIT,
-        round_trips: crate::metrics::Metrics::default().round_trips("n2"),
+        round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
     };
     let link = tokio::spawn(link.run());
     bench.want(3);

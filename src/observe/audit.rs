@@ -1,0 +1,482 @@
+//! One line for every act of a client, when asked for: who, what, which keys, at which revision, from where. Never a value,
+//! and never a token.
+//!
+//! Acts are changes, backups, requests that the rights refuse, and the first login with each certificate. The node that was
+//! asked writes the line, before the client has its response. A change whose outcome is unknown is there, too.
+//!
+//! If the log is required (`--audit-log-required`), a change is noted before it is made, too, and refused if that fails.
+//!
+//! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next line says how many there were.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, ErrorKind, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
+use lograft_node::ClientRequest;
+use lograft_types::{MemberChange, Revision};
+use serde::Serialize;
+use tracing::error;
+
+use crate::observe::rate_limited_log::{RateLimitedLog, RecentLines};
+use crate::tls::{Certificate, today};
+
+/// So many certificates are told apart. After more, each of them is news again.
+const MAX_CERTIFICATES: usize = 10_000;
+
+/// The most characters of a refused request's path in its line: it may be as long as a request's headers.
+const MAX_ASKED_CHARS: usize = 200;
+
+tokio::task_local! {
+    /// The method and the path of the request that is being served.
+    static ASKED: Option<String>;
+}
+
+/// The file. It may be renamed, removed, or copied and emptied at any time: the next line is in the file of its name.
+#[derive(Debug)]
+pub(crate) struct Audit {
+    path: PathBuf,
+    file: Mutex<LogFile>,
+    is_required: bool,
+    failures: RateLimitedLog,
+    /// The refusals of each user. So nobody uses up the lines of others.
+    refusals: Mutex<BTreeMap<Option<String>, RecentLines>>,
+    /// Refusals without a line since the last one.
+    omitted: AtomicU64,
+    /// What is wrong with the file.
+    problems: RecentLines,
+    /// The certificates that were shown since the start, by [`Certificate::id`].
+    certificates: Mutex<BTreeSet<String>>,
+}
+
+/// The file that is open.
+#[derive(Debug)]
+struct LogFile {
+    file: File,
+    /// Its device and its number there.
+    id: (u64, u64),
+    /// The last line is not whole.
+    is_torn: bool,
+}
+
+/// What a client does.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Act {
+    user: Option<String>,
+    change: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    keys: Vec<String>,
+    /// The first key, and the first one after them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ranges: Vec<(String, Option<String>)>,
+    /// A lease, a role, a user, a member, a certificate or a request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    of: Option<String>,
+    /// So many refusals have no line of their own since the last one.
+    #[serde(skip_serializing_if = "is_zero")]
+    omitted: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    time: String,
+    from: Option<IpAddr>,
+    #[serde(flatten)]
+    change: &'a Act,
+    /// `None`: it was not made, or nobody knows.
+    revision: Option<Revision>,
+    /// The change is about to be made: another line tells its revision.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    begins: bool,
+}
+
+impl Audit {
+    /// Opens the file, or creates it for its owner only. `is_required`: changes that cannot be noted are refused.
+    pub(crate) fn open(path: &Path, is_required: bool) -> io::Result<Self> {
+        let file = Mutex::new(LogFile::open(path)?);
+        Ok(Self {
+            path: path.to_owned(),
+            file,
+            is_required,
+            failures: RateLimitedLog::default(),
+            refusals: Mutex::default(),
+            omitted: AtomicU64::new(0),
+            problems: RecentLines::default(),
+            certificates: Mutex::default(),
+        })
+    }
+
+    /// Runs `serve` with this as what is asked for: the method and the path.
+    pub(crate) fn scope<F: Future>(asked: Option<String>, serve: F) -> impl Future<Output = F::Output> {
+        ASKED.scope(asked, serve)
+    }
+
+    /// How many lines are missing.
+    pub(crate) fn missing(&self) -> u64 {
+        self.failures.total()
+    }
+
+    /// Notes an act.
+    pub(crate) fn note(&self, from: Option<IpAddr>, change: &Act, revision: Option<Revision>) {
+        // A failure is logged and counted.
+        let _ = self.write(from, change, revision, false);
+    }
+
+    /// Notes a change that is about to be made, if that is required.
+    ///
+    /// # Errors
+    /// It could not be noted, and must not be made.
+    pub(crate) fn begin(&self, from: Option<IpAddr>, change: &Act) -> io::Result<()> {
+        if self.is_required { self.write(from, change, None, true) } else { Ok(()) }
+    }
+
+    /// Notes that the rights have refused the request that is being served. `change`: what it would have changed.
+    pub(crate) fn refused(&self, from: Option<IpAddr>, user: Option<String>, change: Option<Act>) {
+        let mut of = ASKED.try_with(Clone::clone).ok().flatten();
+        if let Some((end, _)) = of.as_ref().and_then(|of| of.char_indices().nth(MAX_ASKED_CHARS)) {
+            of.as_mut().expect("it was just there").truncate(end);
+        }
+        let change = change.unwrap_or_default();
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = refusals.entry(user.clone()).or_default();
+        let is_news = lines.is_news(format!("{from:?} {of:?} {:?}", change.keys.first()));
+        drop(refusals);
+        if is_news {
+            let omitted = self.omitted.swap(0, Ordering::Relaxed);
+            self.note(from, &Act { user, change: "refused", of, omitted, ..change }, None);
+        } else {
+            self.omitted.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Notes that somebody has shown this certificate, if it is for the first time.
+    pub(crate) fn login(&self, from: Option<IpAddr>, certificate: &Certificate) {
+        let mut known = self.certificates.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.len() >= MAX_CERTIFICATES {
+            known.clear();
+        }
+        let is_new = known.insert(certificate.id());
+        drop(known);
+        if is_new {
+            let of = Some(format!("certificate {}", certificate.id()));
+            let user = certificate.common_name().map(str::to_owned);
+            self.note(from, &Act { user, change: "login", of, ..Act::default() }, None);
+        }
+    }
+
+    fn write(
+        &self,
+        from: Option<IpAddr>,
+        change: &Act,
+        revision: Option<Revision>,
+        begins: bool,
+    ) -> io::Result<()> {
+        let time = humantime::format_rfc3339_millis(today()).to_string();
+        let line = Line { time, from, change, revision, begins };
+        let line = serde_json::to_string(&line).expect("its parts are text and numbers");
+        let mut file = self.file();
+        self.follow(&mut file);
+        let written = file.write(&line);
+        if let Err(error) = &written {
+            let path = self.path.display();
+            self.failures.tell(|others| error!(%path, %error, others, "a line is missing in the audit log"));
+        }
+        written
+    }
+
+    fn file(&self) -> MutexGuard<'_, LogFile> {
+        self.file.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens the file of its name if that is another one by now: whoever rotates the log renames it.
+    fn follow(&self, open: &mut LogFile) {
+        if std::fs::metadata(&self.path).is_ok_and(|there| LogFile::id(&there) == open.id) {
+            return;
+        }
+        match LogFile::open(&self.path) {
+            Ok(file) => *open = file,
+            Err(error) if self.problems.is_news(error.to_string()) => {
+                let path = self.path.display();
+                error!(%path, %error, "the audit log cannot be opened again: the old file is used");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+impl LogFile {
+    fn open(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        let metadata = file.metadata()?;
+        Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
+    }
+
+    /// Whether a file ends within a line, as after a full disk.
+    fn ends_torn(path: &Path, metadata: &Metadata) -> bool {
+        let Some(last) = metadata.len().checked_sub(1).filter(|_| metadata.is_file()) else { return false };
+        let mut byte = [0];
+        let read = File::open(path).and_then(|file| file.read_exact_at(&mut byte, last));
+        // Who writes the log may not be allowed to read it.
+        read.is_ok() && byte != *b"\n"
+    }
+
+    fn id(metadata: &Metadata) -> (u64, u64) {
+        (metadata.dev(), metadata.ino())
+    }
+
+    /// Writes a line, after the end of the one before it if that was cut off.
+    fn write(&mut self, line: &str) -> io::Result<()> {
+        let line = format!("{}{line}\n", if self.is_torn { "\n" } else { "" });
+        let mut rest = line.as_bytes();
+        while !rest.is_empty() {
+            match self.file.write(rest) {
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(bytes) if bytes > 0 => {
+                    rest = &rest[bytes..];
+                    self.is_torn = !rest.is_empty();
+                }
+                Ok(_) => return Err(ErrorKind::WriteZero.into()),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl Act {
+    /// Another member is to lead: this one, or any.
+    pub(crate) fn of_leader(name: String) -> Self {
+        Self { change: "move leader", of: Some(name), ..Self::default() }
+    }
+
+    /// What a request changes about the members.
+    pub(crate) fn of_members(request: &ClientRequest) -> Option<Self> {
+        let ClientRequest::ChangeMembers(changes) = request else { return None };
+        let words = changes.iter().filter_map(|change| match change {
+            MemberChange::Add { name, .. } => Some(format!("add {name}")),
+            MemberChange::Promote { member } => Some(format!("promote {member}")),
+            MemberChange::Remove { member } => Some(format!("remove {member}")),
+            MemberChange::Update { member, .. } => Some(format!("update {member}")),
+            // No client asks for it.
+            MemberChange::Pin { .. } => None,
+        });
+        Some(Self { change: "members", of: Some(words.collect::<Vec<_>>().join(", ")), ..Self::default() })
+    }
+
+    /// Nobody's rights are checked any more, because a node was started with `--disable-rights`.
+    pub(crate) fn of_disabled_rights() -> Self {
+        Self { change: "auth disable", of: Some("--disable-rights".to_owned()), ..Self::default() }
+    }
+
+    /// Somebody takes a backup.
+    pub(crate) fn of_backup() -> Self {
+        Self { change: "backup", ..Self::default() }
+    }
+
+    /// The same on behalf of this user, unless it names one.
+    pub(crate) fn by(self, user: impl FnOnce() -> Option<String>) -> Self {
+        Self { user: self.user.or_else(user), ..self }
+    }
+
+    /// What a command has changed; `None`: nothing. `effect`: unknown if `None`, and then it may have changed everything that
+    /// it can.
+    pub(crate) fn of(command: &Command, effect: Option<&Effect>) -> Option<Self> {
+        if let Some(Effect::ConditionFailed { .. } | Effect::Refused(_)) = effect {
+            return None;
+        }
+        let mut change = Self::default();
+        change.change = match command {
+            Command::By(signer, command) => {
+                return Some(Self::of(command, effect)?.by(|| Some(signer.user().to_owned())));
+            }
+            Command::Once(_, command) => return Self::of(command, effect),
+            Command::Set { key, .. } => {
+                change.keys.push(text(key));
+                "set"
+            }
+            Command::Delete { key, .. } => {
+                change.keys.push(text(key));
+                "delete"
+            }
+            Command::Txn(txn) => {
+                let succeeded = match effect {
+                    Some(Effect::Txn(effect)) => Some(effect.succeeded),
+                    _ => None,
+                };
+                change.add(txn, succeeded);
+                if change.keys.is_empty() && change.ranges.is_empty() {
+                    return None;
+                }
+                "txn"
+            }
+            Command::Grant { lease, .. } => {
+                change.of = Some(lease.to_string());
+                "lease grant"
+            }
+            Command::Revoke { lease, .. } => {
+                change.of = Some(lease.to_string());
+                "lease revoke"
+            }
+            Command::Access(access) => {
+                let (word, of) = of_access(access);
+                change.of = of.cloned();
+                word
+            }
+            Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,
+        };
+        Some(change)
+    }
+
+    /// The keys that a transaction has changed, or may have.
+    fn add(&mut self, txn: &Txn, succeeded: Option<bool>) {
+        let success = txn.success.iter().filter(|_| succeeded != Some(false));
+        let failure = txn.failure.iter().filter(|_| succeeded != Some(true));
+        for op in success.chain(failure) {
+            match op {
+                Op::Set { key, .. } | Op::Delete { key, .. } => self.keys.push(text(key)),
+                Op::DeleteRange { range: KeyRange { start, end }, .. } => {
+                    self.ranges.push((text(start), end.as_deref().map(text)));
+                }
+                Op::Get { .. } | Op::List(_) => {}
+                // Which half of it was carried out is not told apart.
+                Op::Txn(txn) => self.add(txn, None),
+            }
+        }
+    }
+}
+
+fn of_access(change: &AccessChange) -> (&'static str, Option<&String>) {
+    match change {
+        AccessChange::Enable => ("auth enable", None),
+        AccessChange::Disable => ("auth disable", None),
+        AccessChange::SetRole { name, .. } => ("role set", Some(name)),
+        AccessChange::RemoveRole { name } => ("role remove", Some(name)),
+        AccessChange::SetUser { name, .. } => ("user set", Some(name)),
+        AccessChange::RemoveUser { name } => ("user remove", Some(name)),
+        AccessChange::AddToken { user, .. } => ("token new", Some(user)),
+        AccessChange::RemoveToken { user, .. } => ("token remove", Some(user)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lograft_kv::{Refusal, Signer};
+    use rcgen::{CertificateParams, DnType, KeyPair};
+
+    use super::*;
+
+    fn set(key: &'static str) -> Op {
+        let value = Some(Bytes::from_static(b"secret"));
+        Op::Set { key: Bytes::from_static(key.as_bytes()), value, lease: Default::default(), prev_kv: false }
+    }
+
+    #[test]
+    fn a_line_tells_who_has_changed_what_and_never_a_value() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let audit = Audit::open(&path, false).unwrap();
+        let txn = Txn { success: vec![set("a")], failure: vec![set("b")], ..Txn::default() };
+        let command = Command::By(Signer::User("ann".to_owned()), Box::new(Command::Txn(txn)));
+        let unknown = Act::of(&command, None).unwrap();
+        audit.note(Some([10, 0, 0, 7].into()), &unknown, None);
+        let line = std::fs::read_to_string(&path).unwrap();
+        assert!(!line.contains("secret"), "{line}");
+        let expected = r#""from":"10.0.0.7","user":"ann","change":"txn","keys":["a","b"],"revision":null}"#;
+        assert!(line.ends_with(&format!("{expected}\n")), "{line}");
+    }
+
+    fn lines(path: &Path) -> usize {
+        std::fs::read_to_string(path).unwrap().lines().count()
+    }
+
+    #[test]
+    fn a_log_that_is_renamed_or_removed_begins_anew() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, older) = (dir.path().join("audit"), dir.path().join("audit.1"));
+        let audit = Audit::open(&path, false).unwrap();
+        let act = Act::of_backup();
+        audit.note(None, &act, None);
+        std::fs::rename(&path, &older).unwrap();
+        audit.note(None, &act, None);
+        audit.note(None, &act, None);
+        assert_eq!((lines(&older), lines(&path)), (1, 2));
+        std::fs::remove_file(&path).unwrap();
+        audit.note(None, &act, None);
+        assert_eq!((lines(&path), audit.missing()), (1, 0));
+    }
+
+    #[test]
+    fn what_cannot_be_noted_is_counted_and_refused_if_the_log_is_required() {
+        let act = Act::of_backup();
+        for is_required in [false, true] {
+            let audit = Audit::open(Path::new("/dev/full"), is_required).unwrap();
+            assert_eq!(audit.begin(None, &act).is_err(), is_required);
+            audit.note(None, &act, None);
+            assert_eq!(audit.missing(), 1 + u64::from(is_required));
+        }
+    }
+
+    #[test]
+    fn a_line_after_one_that_was_cut_off_is_whole() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        std::fs::write(&path, "{\"time").unwrap();
+        let mut file = LogFile::open(&path).unwrap();
+        file.write("whole").unwrap();
+        file.write("next").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "{\"time\nwhole\nnext\n");
+    }
+
+    #[test]
+    fn certificates_with_the_same_number_of_two_authorities_are_two() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let audit = Audit::open(&path, false).unwrap();
+        for authority in ["ours", "theirs", "ours"] {
+            let mut params = CertificateParams::default();
+            params.serial_number = Some(1_u64.into());
+            params.distinguished_name.push(DnType::CommonName, authority);
+            let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            audit.login(None, &Certificate::read(certificate.der()).unwrap());
+        }
+        assert_eq!(lines(&path), 2);
+    }
+
+    #[tokio::test]
+    async fn a_flood_of_refusals_is_a_few_lines() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let audit = Audit::open(&path, false).unwrap();
+        for number in 0..10_000 {
+            let asked = Some(format!("GET /v1/kv/{}", number % 2000));
+            Audit::scope(asked, async { audit.refused(None, Some("ann".to_owned()), None) }).await;
+        }
+        assert!((1..100).contains(&lines(&path)), "{}", lines(&path));
+        let first = std::fs::read_to_string(&path).unwrap();
+        let expected = r#""user":"ann","change":"refused","of":"GET /v1/kv/0","revision":null}"#;
+        assert!(first.lines().next().unwrap().ends_with(expected), "{first}");
+    }
+
+    #[test]
+    fn what_has_changed_nothing_is_not_there() {
+        let txn = |op| Command::Txn(Txn { success: vec![op], ..Txn::default() });
+        assert!(Act::of(&txn(set("a")), Some(&Effect::Refused(Refusal::Forbidden))).is_none());
+        assert!(Act::of(&txn(Op::Get { key: Bytes::from_static(b"a") }), None).is_none());
+        assert!(Act::of(&txn(set("a")), None).is_some());
+    }
+}

@@ -1,0 +1,213 @@
+//! The bodies of requests and responses, whose bytes count in the [budget](crate::budget) while they pass.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::BoxError;
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use lograft_client::wording;
+use lograft_node::limits::KIB;
+use tokio::time::{Sleep, sleep};
+use tonic::Status;
+
+use super::framing::PartialMessage;
+use crate::api::ApiError;
+use crate::budget::{ReceivedBytes, RequestTicket};
+
+/// A long response is handed over in parts of this size, because the HTTP library copies what it gets.
+const PART_BYTES: usize = 64 * KIB;
+
+/// Why a body is not received any further.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", error.message)]
+pub(crate) struct NotReceived {
+    pub(crate) error: ApiError,
+    /// The same error, in the type that the gRPC library looks for.
+    #[source]
+    status: Status,
+}
+
+impl NotReceived {
+    fn new(error: ApiError) -> Box<Self> {
+        Box::new(Self { status: error.clone().into(), error })
+    }
+
+    /// Finds the `NotReceived` that caused this error, if any.
+    pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+        wording::causes(error).find_map(|cause| cause.downcast_ref())
+    }
+}
+
+/// The body of a request: its bytes count while anything holds it, and it has to arrive in time.
+#[derive(Debug)]
+pub(crate) struct Receiving<B> {
+    body: B,
+    ticket: Arc<RequestTicket>,
+    received: ReceivedBytes,
+    /// `None`: it is no call of gRPC, or a stream.
+    partial: Option<PartialMessage>,
+    /// How long it may take; `None` for a stream, which has no limit on time or size.
+    timeout: Option<Duration>,
+    /// Starts when the server first waits for the body.
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+impl<B> Receiving<B> {
+    pub(crate) fn new(
+        body: B,
+        ticket: Arc<RequestTicket>,
+        timeout: Option<Duration>,
+        grpc_method: Option<&str>,
+    ) -> Self {
+        let max_bytes = ticket.max_request_bytes();
+        let partial = timeout.and(grpc_method).map(|method| PartialMessage::new(max_bytes, method));
+        Self { body, ticket, received: ReceivedBytes::default(), partial, timeout, deadline: None }
+    }
+}
+
+impl<B> Body for Receiving<B>
+where
+    B: Body<Data = Bytes> + Unpin,
+    B::Error: Into<BoxError>,
+{
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        match Pin::new(&mut self.body).poll_frame(context) {
+            Poll::Ready(Some(Ok(mut frame))) => {
+                if let Some(data) = frame.data_ref().filter(|data| !data.is_empty()) {
+                    self.ticket.progressed();
+                    if self.timeout.is_some() {
+                        let Self { ticket, received, .. } = &mut *self;
+                        ticket
+                            .receive(received, data.len())
+                            .map_err(|error| NotReceived::new(error.into()))?;
+                    }
+                }
+                if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
+                    *data = partial.add(std::mem::take(data)).map_err(NotReceived::new)?;
+                }
+                Poll::Ready(Some(Ok(frame)))
+            }
+            Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(error.into()))),
+            Poll::Ready(None) => {
+                // The library says what is wrong with it.
+                let rest = self.partial.as_mut().map(PartialMessage::take).filter(|rest| !rest.is_empty());
+                Poll::Ready(rest.map(|rest| Ok(Frame::data(rest))))
+            }
+            Poll::Pending => {
+                let Some(timeout) = self.timeout else { return Poll::Pending };
+                let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
+                if deadline.as_mut().poll(context).is_pending() {
+                    return Poll::Pending;
+                }
+                let message =
+                    format!("not applied: the body did not arrive within {} ms", timeout.as_millis());
+                Poll::Ready(Some(Err(NotReceived::new(ApiError::too_slow(message)))))
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream() && self.partial.as_ref().is_none_or(PartialMessage::is_empty)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// The body of a response: its bytes count until they have been written.
+#[derive(Debug)]
+pub(crate) struct Sending {
+    body: axum::body::Body,
+    /// What is left of the frame that was last taken from it.
+    rest: Bytes,
+    /// `None` if the request was refused and this is the refusal.
+    ticket: Option<Arc<RequestTicket>>,
+}
+
+impl Sending {
+    pub(crate) fn new(body: axum::body::Body, ticket: Option<Arc<RequestTicket>>) -> Self {
+        Self { body, rest: Bytes::new(), ticket }
+    }
+}
+
+impl Body for Sending {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        if self.rest.is_empty() {
+            let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
+            if let Some(ticket) = &self.ticket {
+                ticket.progressed();
+            }
+            let bytes = match polled.transpose()?.map(Frame::into_data) {
+                Some(Ok(bytes)) => bytes,
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            };
+            self.rest = match &self.ticket {
+                Some(ticket) => ticket.send(bytes),
+                None => bytes,
+            };
+        }
+        let bytes = self.rest.len().min(PART_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(bytes)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let (left, rest) = (self.body.size_hint(), self.rest.len() as u64);
+        let mut hint = SizeHint::new();
+        hint.set_lower(left.lower() + rest);
+        if let Some(upper) = left.upper() {
+            hint.set_upper(upper + rest);
+        }
+        hint
+    }
+}
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        if let Some(ticket) = &self.ticket {
+            ticket.give_back_room();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_response_is_handed_over_in_parts() {
+        let mut left = 2 * PART_BYTES + 1;
+        let mut sending = Sending::new(vec![7; left].into(), None);
+        while left > 0 {
+            assert_eq!(sending.size_hint().exact(), Some(left as u64));
+            assert!(!sending.is_end_stream());
+            let frame = poll_fn(|context| Pin::new(&mut sending).poll_frame(context)).await;
+            let part = frame.expect("more is left").expect("it is in memory").into_data().expect("bytes");
+            assert_eq!(part, vec![7; left.min(PART_BYTES)]);
+            left -= part.len();
+        }
+        assert!(sending.is_end_stream());
+    }
+}

@@ -1,0 +1,320 @@
+//! A connection that sends what was written to it in one piece, and lets others go first once it has read a lot. One that
+//! only makes noise is read slowly.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+use crate::budget::ConnectionBudget;
+
+/// More than this is sent before anything else is written.
+const MOST_BYTES: usize = 64 << 10;
+
+/// After this much was read, the other connections have their turn.
+///
+/// 32 KiB: a flood of the smallest frames takes a millisecond of this.
+const TURN_BYTES: usize = 32 << 10;
+
+/// After this many frames of which nothing came, each further [`TURN_FRAMES`] cost a [`PAUSE`].
+///
+/// 4096: the rest of a large body whose request was refused is 64 MiB of them.
+const NOISE_FRAMES: usize = 4096;
+
+/// They take a tenth of a millisecond.
+const TURN_FRAMES: usize = 512;
+
+/// 100 ms: twenty connections that flood then take a hundredth of a processor.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// After this much was sent, the other connections have their turn, too. It takes as long as a turn of reading.
+const TURN_SENT_BYTES: usize = 256 << 10;
+
+/// So many requests are a turn, too: each costs as much as a hundred small frames.
+const TURN_REQUESTS: usize = 32;
+
+/// If a connection sends many small requests, it has read enough after this much: the library takes in all that can be read
+/// before any request begins, and all of those begin before others have their turn.
+///
+/// 8 KiB: some seventy requests without a body.
+const CROWDED_TURN_BYTES: usize = 8 << 10;
+
+/// A larger buffer is not kept for the next time: most connections are idle.
+const KEPT_BYTES: usize = 4 << 10;
+
+/// A stream that keeps what is written until [`PacedStream::send`].
+///
+/// The HTTP/2 library flushes after almost every response. So a connection with many open requests would spend most of
+/// its time in system calls, with a few hundred bytes in each.
+#[derive(Debug)]
+pub(super) struct PacedStream<S>(Arc<Mutex<Inner<S>>>);
+
+#[derive(Debug)]
+struct Inner<S> {
+    stream: S,
+    unsent: BytesMut,
+    budget: Arc<ConnectionBudget>,
+    /// What was read in this turn.
+    read_bytes: usize,
+    /// What was sent in this turn.
+    sent_bytes: usize,
+    /// The requests that were there when the turn began.
+    begun: usize,
+    /// The last turn was full of small ones.
+    is_crowded: bool,
+    turn: Turn,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+/// Whose turn it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// This connection's.
+    Own,
+    /// It has ended. The library asks for more again and again before its task lets others run.
+    Ended,
+    /// The others have had theirs.
+    Next,
+}
+
+impl<S> Clone for PacedStream<S> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> PacedStream<S> {
+    pub(super) fn new(stream: S, budget: Arc<ConnectionBudget>) -> Self {
+        Self(Arc::new(Mutex::new(Inner {
+            stream,
+            unsent: BytesMut::new(),
+            budget,
+            read_bytes: 0,
+            sent_bytes: 0,
+            begun: 0,
+            // A flood may begin at once.
+            is_crowded: true,
+            turn: Turn::Own,
+            pause: None,
+        })))
+    }
+
+    /// Sends everything. The task that serves the connection must call this whenever it has written something.
+    pub(super) fn send(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut inner = self.inner();
+        if inner.turn == Turn::Ended {
+            inner.turn = Turn::Next;
+        }
+        inner.send(context)
+    }
+}
+
+impl<S> PacedStream<S> {
+    fn inner(&self) -> MutexGuard<'_, Inner<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> Inner<S> {
+    fn send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.unsent.is_empty() {
+            if self.sent_bytes >= TURN_SENT_BYTES {
+                self.sent_bytes = 0;
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let sent = ready!(Pin::new(&mut self.stream).poll_write(context, &self.unsent))?;
+            if sent == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.sent_bytes += sent;
+            self.unsent.advance(sent);
+        }
+        if self.unsent.capacity() > KEPT_BYTES {
+            self.unsent = BytesMut::new();
+        }
+        // With TLS, the stream itself may still hold something.
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let mut inner = self.inner();
+        ready!(inner.wait(context));
+        let before = buffer.filled().len();
+        let result = if inner.is_crowded {
+            let most = buffer.remaining().min(CROWDED_TURN_BYTES);
+            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(most));
+            let result = Pin::new(&mut inner.stream).poll_read(context, &mut part);
+            let read = part.filled().len();
+            buffer.advance(read);
+            result
+        } else {
+            Pin::new(&mut inner.stream).poll_read(context, buffer)
+        };
+        let read = buffer.filled().len() - before;
+        inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
+        result
+    }
+}
+
+impl<S> Inner<S> {
+    /// Ready if this connection may read.
+    fn wait(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if let Some(pause) = &mut self.pause {
+            ready!(pause.as_mut().poll(context));
+            self.pause = None;
+        }
+        if self.budget.is_noisy(NOISE_FRAMES, TURN_FRAMES) {
+            return self.pause.insert(Box::pin(sleep(PAUSE))).as_mut().poll(context);
+        }
+        let (_, begun) = self.budget.count();
+        let requests = begun - self.begun;
+        match self.turn {
+            Turn::Own => {}
+            Turn::Ended => return Poll::Pending,
+            Turn::Next => {
+                // Only now have the requests begun that were read in the last turn.
+                self.is_crowded = requests * TURN_BYTES / TURN_REQUESTS >= self.read_bytes;
+                (self.read_bytes, self.begun, self.turn) = (0, begun, Turn::Own);
+                return Poll::Ready(());
+            }
+        }
+        let turn_bytes = if self.is_crowded { CROWDED_TURN_BYTES } else { TURN_BYTES };
+        if self.read_bytes >= turn_bytes || requests >= TURN_REQUESTS {
+            self.turn = Turn::Ended;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        Poll::Ready(())
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let mut inner = self.inner();
+        if inner.unsent.len() >= MOST_BYTES {
+            ready!(inner.send(context))?;
+        }
+        inner.unsent.extend_from_slice(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    /// Does nothing: see [`PacedStream::send`].
+    fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut inner = self.inner();
+        ready!(inner.send(context))?;
+        Pin::new(&mut inner.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_node::limits::Limits;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+
+    use super::*;
+    use crate::budget::RequestBudget;
+
+    fn gathered(stream: DuplexStream) -> (PacedStream<DuplexStream>, Arc<ConnectionBudget>) {
+        let budget = Arc::new(ConnectionBudget::new(RequestBudget::new(&Limits::default()), None));
+        (PacedStream::new(stream, Arc::clone(&budget)), budget)
+    }
+
+    #[tokio::test]
+    async fn who_only_makes_noise_is_read_slowly() {
+        let (mut client, server) = duplex(1 << 20);
+        let (mut gathered, budget) = gathered(server);
+        let mut slowed = async |frames: usize| {
+            let before = budget.slowed();
+            budget.heard(frames);
+            client.write_all(b"x").await.unwrap();
+            gathered.read_exact(&mut [0]).await.unwrap();
+            budget.slowed() - before
+        };
+        assert_eq!(slowed(NOISE_FRAMES).await, 0);
+        assert_eq!(slowed(1).await, 1);
+        let request = axum::http::Request::new(());
+        let _exchange = budget.begin(&request).unwrap();
+        assert_eq!(slowed(NOISE_FRAMES).await, 0, "something has come of it");
+    }
+
+    #[tokio::test]
+    async fn what_is_written_goes_out_in_one_piece_or_at_the_end() {
+        let (mut client, server) = duplex(1 << 20);
+        let (mut gathered, _) = gathered(server);
+        for part in ["one, ", "two"] {
+            gathered.write_all(part.as_bytes()).await.unwrap();
+            gathered.flush().await.unwrap();
+        }
+        let mut heard = [0; 100];
+        let waits = std::future::poll_fn(|context| {
+            let mut buffer = ReadBuf::new(&mut heard);
+            Poll::Ready(Pin::new(&mut client).poll_read(context, &mut buffer).is_pending())
+        });
+        assert!(waits.await, "nothing was sent yet");
+        std::future::poll_fn(|context| gathered.send(context)).await.unwrap();
+        assert_eq!(client.read(&mut heard).await.unwrap(), "one, two".len());
+        gathered.write_all(b"the rest").await.unwrap();
+        gathered.shutdown().await.unwrap();
+        assert_eq!(client.read(&mut heard).await.unwrap(), "the rest".len());
+        assert_eq!(client.read(&mut heard).await.unwrap(), 0);
+    }
+
+    #[tokio::test]
+    async fn who_sends_a_lot_lets_others_go_first() {
+        let (mut client, server) = duplex(1 << 20);
+        client.write_all(&vec![b'x'; 3 * TURN_BYTES]).await.unwrap();
+        let (mut gathered, _) = gathered(server);
+        let mut heard = vec![0; 3 * TURN_BYTES];
+        let mut turn = async || {
+            std::future::poll_fn(|context| {
+                let mut buffer = ReadBuf::new(&mut heard);
+                while buffer.remaining() > 0 {
+                    let mut part = buffer.take(TURN_BYTES / 2);
+                    if Pin::new(&mut gathered).poll_read(context, &mut part).is_pending() {
+                        break;
+                    }
+                    let read = part.filled().len();
+                    buffer.advance(read);
+                }
+                assert!(gathered.send(context).is_ready());
+                Poll::Ready(buffer.filled().len())
+            })
+            .await
+        };
+        assert_eq!((turn().await, turn().await), (CROWDED_TURN_BYTES, TURN_BYTES));
+    }
+
+    #[tokio::test]
+    async fn a_client_that_does_not_read_holds_up_its_connection() {
+        let (mut client, server) = duplex(16);
+        let (mut gathered, _) = gathered(server);
+        let most = vec![b'x'; MOST_BYTES];
+        gathered.write_all(&most).await.unwrap();
+        let more = tokio::spawn(async move {
+            gathered.write_all(b"more").await.unwrap();
+            gathered.shutdown().await.unwrap();
+        });
+        tokio::task::yield_now().await;
+        assert!(!more.is_finished(), "it waits for the client");
+        let mut heard = Vec::new();
+        client.read_to_end(&mut heard).await.unwrap();
+        assert_eq!(heard.len(), MOST_BYTES + "more".len());
+        more.await.unwrap();
+    }
+}
