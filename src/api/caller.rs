@@ -343,15 +343,6 @@ impl Api {
         }
     }
 
-    /// Whether rights are checked.
-    ///
-    /// # Errors
-    /// This node has just started, and there is no leader in time.
-    pub(super) async fn is_guarded(&self, timeout: Option<Duration>) -> Result<bool, ApiError> {
-        // Without a caller there is nobody whose rights could matter here.
-        Ok(Caller::current().is_some() && self.rights(timeout).await?.is_some())
-    }
-
     /// Sends a write to the node, on behalf of the caller.
     ///
     /// # Errors

@@ -68,20 +68,19 @@ pub fn get_request(get: v1::GetRequest, limits: &Limits) -> Result<ClientRequest
     Ok(ClientRequest::Get { key, consistency: consistency(get.serializable) })
 }
 
-/// Converts a Set. `is_guarded`: its user needs the right to read what it returns.
+/// Converts a Set.
 ///
 /// # Errors
 /// [`Invalid`] if it breaks a limit.
 pub fn set_request(
     mut set: v1::SetRequest,
     limits: &Limits,
-    is_guarded: bool,
 ) -> Result<ClientRequest, Invalid> {
     let once = once(std::mem::take(&mut set.request_id), set.issued_revision)?;
     let only_if = OnlyIf::new(set.if_mod_revision.take(), set.if_lease.take())?;
     let command = match set_op(set, limits)? {
         Op::Set { key, value: Some(value), lease: Attachment::None, prev_kv }
-            if only_if.is_plain(prev_kv, is_guarded || once.is_some()) =>
+            if only_if.is_plain(prev_kv) =>
         {
             Command::Set { key, value, if_mod_revision: only_if.mod_revision }
         }
@@ -120,10 +119,10 @@ impl OnlyIf {
         Ok(Self { mod_revision: if_mod_revision.map(Revision::new), lease })
     }
 
-    /// Whether a command can do it that is no transaction. `must_say`: the command has to say whether the previous value is
-    /// wanted, because it may come again, or because its user may not read.
-    fn is_plain(&self, prev_kv: bool, must_say: bool) -> bool {
-        self.lease.is_none() && !(prev_kv && must_say)
+    /// Whether a command can do it that is no transaction. Only a transaction can ask for the previous value, which is
+    /// otherwise neither remembered, nor sent to another node, nor a matter of the right to read.
+    fn is_plain(&self, prev_kv: bool) -> bool {
+        self.lease.is_none() && !prev_kv
     }
 
     /// The transaction with this one operation. If the key's mod_revision is another one, it says which.
@@ -171,19 +170,18 @@ pub(crate) fn marked(command: Command, once: Option<Once>) -> Command {
     }
 }
 
-/// Converts a Delete. `is_guarded`: as for [`set_request`].
+/// Converts a Delete.
 ///
 /// # Errors
 /// [`Invalid`] if it breaks a limit.
 pub fn delete_request(
     delete: v1::DeleteRequest,
     limits: &Limits,
-    is_guarded: bool,
 ) -> Result<ClientRequest, Invalid> {
     let once = once(delete.request_id, delete.issued_revision)?;
     let only_if = OnlyIf::new(delete.if_mod_revision, delete.if_lease)?;
     let key = key(delete.key, delete.key_bytes, limits)?;
-    let command = if only_if.is_plain(delete.prev_kv, is_guarded || once.is_some()) {
+    let command = if only_if.is_plain(delete.prev_kv) {
         Command::Delete { key, if_mod_revision: only_if.mod_revision }
     } else {
         Command::Txn(only_if.txn(Op::Delete { key, prev_kv: delete.prev_kv }))
@@ -194,20 +192,6 @@ pub fn delete_request(
 /// The key of a Get.
 pub(super) fn read_key(request: &ClientRequest) -> Option<Bytes> {
     if let ClientRequest::Get { key, .. } = request { Some(key.clone()) } else { None }
-}
-
-/// The key of a Set or a Delete.
-pub(super) fn written_key(request: &ClientRequest) -> Option<Bytes> {
-    let ClientRequest::Write(command) = request else { return None };
-    let command = if let Command::Once(_, command) = command { command } else { command };
-    match command {
-        Command::Set { key, .. } | Command::Delete { key, .. } => Some(key.clone()),
-        Command::Txn(txn) => match txn.success.first() {
-            Some(Op::Set { key, .. } | Op::Delete { key, .. }) => Some(key.clone()),
-            _ => None,
-        },
-        _ => None,
-    }
 }
 
 /// How fresh a read must be.
@@ -286,46 +270,25 @@ pub fn get_response(response: ClientResponse) -> Result<v1::GetResponse, ApiErro
     Ok(v1::GetResponse { header: Some(header(response.header)), kv: found.as_ref().map(key_value) })
 }
 
-/// The response to a Set.
-///
-/// `prev_of`: the key, if the client wants the previous value. `asked`: the write's condition.
+/// The response to a Set. `asked`: the write's condition.
 ///
 /// # Errors
 /// [`ApiError`] if the condition did not hold.
-pub fn set_response(
-    response: ClientResponse,
-    prev_of: Option<&Bytes>,
-    asked: Option<u64>,
-) -> Result<v1::SetResponse, ApiError> {
-    let header = header(response.header);
-    match applied(response.body, asked)? {
-        Effect::Set { prev } => {
-            Ok(v1::SetResponse { header: Some(header), prev_kv: prev_kv(prev_of, prev.as_ref()) })
-        }
-        _ => Err(ApiError::misfit()),
-    }
+pub fn set_response(response: ClientResponse, asked: Option<u64>) -> Result<v1::SetResponse, ApiError> {
+    let OpEffect::Set { prev } = applied(response.body, asked)? else { return Err(ApiError::misfit()) };
+    Ok(v1::SetResponse { header: Some(header(response.header)), prev_kv: prev.as_ref().map(key_value) })
 }
 
-/// The response to a Delete.
-///
-/// `prev_of`: the key, if the client wants the previous value. `asked`: the write's condition.
+/// The response to a Delete. `asked`: the write's condition.
 ///
 /// # Errors
 /// [`ApiError`] if the condition did not hold.
-pub fn delete_response(
-    response: ClientResponse,
-    prev_of: Option<&Bytes>,
-    asked: Option<u64>,
-) -> Result<v1::DeleteResponse, ApiError> {
-    let header = header(response.header);
-    match applied(response.body, asked)? {
-        Effect::Deleted { prev } => Ok(v1::DeleteResponse {
-            header: Some(header),
-            deleted: u64::from(prev.is_some()),
-            prev_kv: prev_kv(prev_of, prev.as_ref()),
-        }),
-        _ => Err(ApiError::misfit()),
-    }
+pub fn delete_response(response: ClientResponse, asked: Option<u64>) -> Result<v1::DeleteResponse, ApiError> {
+    let OpEffect::Deleted { existed, prev } = applied(response.body, asked)? else {
+        return Err(ApiError::misfit());
+    };
+    let (header, prev_kv) = (Some(header(response.header)), prev.as_ref().map(key_value));
+    Ok(v1::DeleteResponse { header, deleted: existed.into(), prev_kv })
 }
 
 /// The response to a List.
@@ -339,30 +302,24 @@ pub(super) fn page_response(page: &Page) -> v1::ListResponse {
     v1::ListResponse { header: None, kvs, more: page.more, count: page.count }
 }
 
-/// The effect of a Set or a Delete whose condition held.
-fn applied(body: ResponseBody, asked: Option<u64>) -> Result<Effect, ApiError> {
+/// The effect of a Set or a Delete whose condition held, whether it was a transaction or not.
+fn applied(body: ResponseBody, asked: Option<u64>) -> Result<OpEffect, ApiError> {
     let ResponseBody::Applied(Outcome { effect, .. }) = body else { return Err(ApiError::misfit()) };
     let failed = |found| Err(ApiError::condition_failed(asked.map(Revision::new), found));
     match effect {
+        Effect::Set { .. } => Ok(OpEffect::Set { prev: None }),
+        Effect::Deleted { prev } => Ok(OpEffect::Deleted { existed: prev.is_some(), prev: None }),
         Effect::ConditionFailed { found } => failed(found),
         Effect::Refused(refusal) => Err(ApiError::refused(&refusal)),
         Effect::Txn(TxnEffect { succeeded, mut effects }) => match (succeeded, effects.pop()) {
-            (true, Some(OpEffect::Set { prev })) => Ok(Effect::Set { prev: prev.map(|prev| prev.stored) }),
-            (true, Some(OpEffect::Deleted { existed, prev })) => {
-                let prev = prev.map(|prev| prev.stored);
-                Ok(Effect::Deleted { prev: prev.or_else(|| existed.then(Versioned::default)) })
-            }
+            (true, Some(effect)) => Ok(effect),
             (false, Some(OpEffect::Listed(page))) => {
                 failed(page.items.first().map_or(Revision::new(0), |found| found.stored.mod_revision))
             }
             _ => Err(ApiError::misfit()),
         },
-        effect => Ok(effect),
+        Effect::Granted { .. } | Effect::Revoked { .. } | Effect::Noted => Err(ApiError::misfit()),
     }
-}
-
-fn prev_kv(prev_of: Option<&Bytes>, prev: Option<&Versioned>) -> Option<v1::KeyValue> {
-    Some(with_key(prev_of?, prev?))
 }
 
 pub(super) fn key_value(kv: &KeyValue) -> v1::KeyValue {

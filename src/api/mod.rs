@@ -200,13 +200,12 @@ impl Api {
     ) -> Result<v1::SetResponse, ApiError> {
         let span = span("Set", set.key.len() + set.key_bytes.len());
         let (asked, prev_kv) = (set.if_mod_revision, set.prev_kv);
-        let request = keys::set_request(set, self.limits(), self.is_guarded(timeout).await?)?;
-        let prev_of = keys::written_key(&request).filter(|_| prev_kv);
-        if prev_of.is_some() {
+        let request = keys::set_request(set, self.limits())?;
+        if prev_kv {
             self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
         }
         let answer = self.write(request, timeout).instrument(span).await?;
-        keys::set_response(answer, prev_of.as_ref(), asked)
+        keys::set_response(answer, asked)
     }
 
     /// Removes a key.
@@ -220,13 +219,12 @@ impl Api {
     ) -> Result<v1::DeleteResponse, ApiError> {
         let span = span("Delete", delete.key.len() + delete.key_bytes.len());
         let (asked, prev_kv) = (delete.if_mod_revision, delete.prev_kv);
-        let request = keys::delete_request(delete, self.limits(), self.is_guarded(timeout).await?)?;
-        let prev_of = keys::written_key(&request).filter(|_| prev_kv);
-        if prev_of.is_some() {
+        let request = keys::delete_request(delete, self.limits())?;
+        if prev_kv {
             self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
         }
         let answer = self.write(request, timeout).instrument(span).await?;
-        keys::delete_response(answer, prev_of.as_ref(), asked)
+        keys::delete_response(answer, asked)
     }
 
     /// Lists keys in order.

@@ -111,15 +111,15 @@ fn get(get: v1::GetRequest) -> &'static str {
 }
 
 fn set(set: v1::SetRequest) -> &'static str {
-    let v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, prev_kv, .. } = set.clone();
+    let v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, .. } = set.clone();
     let plain =
-        v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, prev_kv, ..Default::default() };
+        v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, ..Default::default() };
     if set != plain {
-        return write(keys::set_request(set, &LIMITS, false));
+        return write(keys::set_request(set, &LIMITS));
     }
     let key = key_of(&set.key, &set.key_bytes);
     let value = one_of(&set.value, &set.value_bytes, LIMITS.max_value_bytes);
-    let request = taken(keys::set_request(plain, &LIMITS, false), key.is_some() && value.is_some());
+    let request = taken(keys::set_request(plain, &LIMITS), key.is_some() && value.is_some());
     let (Some(ClientRequest::Write(command)), Some(key), Some(value)) = (request, key, value) else {
         return "refused";
     };
@@ -131,13 +131,13 @@ fn set(set: v1::SetRequest) -> &'static str {
 }
 
 fn delete(delete: v1::DeleteRequest) -> &'static str {
-    let v1::DeleteRequest { key, key_bytes, if_mod_revision, prev_kv, .. } = delete.clone();
-    let plain = v1::DeleteRequest { key, key_bytes, if_mod_revision, prev_kv, ..Default::default() };
+    let v1::DeleteRequest { key, key_bytes, if_mod_revision, .. } = delete.clone();
+    let plain = v1::DeleteRequest { key, key_bytes, if_mod_revision, ..Default::default() };
     if delete != plain {
-        return write(keys::delete_request(delete, &LIMITS, false));
+        return write(keys::delete_request(delete, &LIMITS));
     }
     let fits = key_of(&plain.key, &plain.key_bytes).is_some();
-    let Some(ClientRequest::Write(command)) = taken(keys::delete_request(plain, &LIMITS, false), fits) else {
+    let Some(ClientRequest::Write(command)) = taken(keys::delete_request(plain, &LIMITS), fits) else {
         return "refused";
     };
     assert_eq!(Command::decode(&command.encode()), Ok(command));
@@ -309,7 +309,7 @@ fn forward_response(message: v1::ForwardResponse) -> &'static str {
             return "refused";
         }
     };
-    let again = wire::forward_response_to_wire(id, Ok(answer.clone()));
+    let again = wire::forward_response_to_wire(id, Ok(answer.clone()), 0);
     assert_eq!((again.id, wire::forward_response_from_wire(again, leader)), (id, Ok(answer)));
     "forward response"
 }

@@ -462,10 +462,11 @@ impl Raft for RaftService {
         let (answers, answered) = mpsc::channel::<ForwardResult>(most);
         let slots = Arc::new(Semaphore::new(most));
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let feature_level = wire::level_of(&request);
         spawn(receive_forwards(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
-            Ok(wire::forward_response_to_wire(reply.id, reply.result))
+            Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
         });
         let stopping = self.stopping.clone();
         // Evaluated once all responses have been delivered.

@@ -13,6 +13,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use lograft::proto::v1::{HandshakeRequest, JoinRequest};
@@ -56,6 +57,8 @@ struct Gates {
     gates: Vec<Switch>,
     /// The positions of nodes by their IDs, from their handshakes, and of new data directories by their incarnations.
     places: Mutex<BTreeMap<u64, usize>>,
+    /// What has passed all of them.
+    passed_bytes: AtomicU64,
 }
 
 /// The common beginning of every message between peers, and what a handshake adds.
@@ -70,7 +73,7 @@ impl Links {
     pub(crate) async fn start(peer_ports: &[u16]) -> Self {
         let nodes = peer_ports.len();
         let gates = (0..nodes * nodes).map(|_| watch::Sender::new(Gate::Pass)).collect();
-        let gates = Arc::new(Gates { nodes, gates, places: Mutex::default() });
+        let gates = Arc::new(Gates { nodes, gates, places: Mutex::default(), passed_bytes: AtomicU64::new(0) });
         let ports = free_ports(nodes);
         let mut proxies = JoinSet::new();
         for (to, (port, peer_port)) in ports.iter().zip(peer_ports).enumerate() {
@@ -94,6 +97,11 @@ impl Links {
                 }
             }
         }
+    }
+
+    /// The bytes that nodes have sent each other.
+    pub(crate) fn passed_bytes(&self) -> u64 {
+        self.gates.passed_bytes.load(Ordering::Relaxed)
     }
 
     /// Opens all gates.
@@ -162,8 +170,8 @@ async fn carry(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
         let (from_reached, mut to_reached) = reached.split();
         to_reached.write_all(&bytes).await?;
         tokio::try_join!(
-            pump(from_dialler, to_reached, there, back),
-            pump(from_reached, to_dialler, back, there),
+            pump(from_dialler, to_reached, there, back, &gates.passed_bytes),
+            pump(from_reached, to_dialler, back, there, &gates.passed_bytes),
         )
     };
     let ended = tokio::select! {
@@ -190,6 +198,7 @@ async fn pump(
     mut sink: WriteHalf<'_>,
     gate: &Switch,
     back: &Switch,
+    passed_bytes: &AtomicU64,
 ) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
@@ -199,6 +208,7 @@ async fn pump(
             0 => return sink.shutdown().await,
             count => &buffer[..count],
         };
+        passed_bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
         if let Err(error) = sink.write_all(bytes).await {
             open(back).await;
             return Err(error);

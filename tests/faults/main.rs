@@ -31,6 +31,7 @@ mod power;
 mod rounds;
 mod snapshots;
 mod sweep;
+mod traffic;
 mod workload;
 
 use std::str::FromStr;

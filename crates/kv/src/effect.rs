@@ -126,6 +126,17 @@ impl Effect {
         }
     }
 
+    /// The same without what a key held before a SET or a DELETE, but for whether it existed. Only a transaction can ask for
+    /// that.
+    #[must_use]
+    pub fn without_unasked(self) -> Self {
+        match self {
+            Self::Set { .. } => Self::Set { prev: None },
+            Self::Deleted { prev } => Self::Deleted { prev: prev.map(|_| Versioned::default()) },
+            effect => effect,
+        }
+    }
+
     /// Whether it is too long to be remembered for a request that may come again.
     pub fn is_too_long(&self) -> bool {
         let Self::Txn(_) = self else { return false };

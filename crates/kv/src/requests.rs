@@ -255,12 +255,9 @@ impl Requests {
         feature_level: u32,
     ) {
         let effect = match &outcome.effect {
-            // Only transactions return what a key held before, and only if they ask for it.
+            // Most requests are of this kind, and take no memory for it.
             Effect::Set { .. } => None,
-            Effect::Deleted { prev } => {
-                Some(Effect::Deleted { prev: prev.as_ref().map(|_| Versioned::default()) })
-            }
-            effect => Some(effect.clone()),
+            effect => Some(effect.clone().without_unasked()),
         };
         self.add(Done {
             id: id.into(),

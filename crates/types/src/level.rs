@@ -38,5 +38,9 @@ pub const QUOTA: u32 = 11;
 /// The first level at which each user keeps a share of the remembered requests, whatever others send.
 pub const REQUEST_SHARES: u32 = 12;
 
+/// The first level at which a node takes the outcome of a write that it has forwarded as the state machine spells it, without
+/// a previous value that the command has not asked for.
+pub const OUTCOME: u32 = 13;
+
 /// The level of this version.
-pub const CURRENT: u32 = REQUEST_SHARES;
+pub const CURRENT: u32 = OUTCOME;

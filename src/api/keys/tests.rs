@@ -62,7 +62,7 @@ fn a_bound_of_zero_is_none() {
 }
 
 fn command(set: v1::SetRequest) -> Command {
-    let request = set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default(), false);
+    let request = set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default());
     match request.expect("a Set") {
         ClientRequest::Write(command) => command,
         other => panic!("{other:?}"),
@@ -78,6 +78,7 @@ fn only_a_set_that_needs_it_is_a_transaction() {
     assert!(matches!(*set, Command::Set { .. }));
     let Command::Once(_, txn) = command(v1::SetRequest { prev_kv: true, ..marked }) else { panic!() };
     assert!(matches!(*txn, Command::Txn(_)), "the response has to be remembered whole");
+    assert!(matches!(command(v1::SetRequest { prev_kv: true, ..Default::default() }), Command::Txn(_)));
     let leased = v1::SetRequest { lease: 7, ..Default::default() };
     assert!(matches!(command(leased), Command::Txn(_)));
     assert!(matches!(command(v1::SetRequest { if_lease: Some(7), ..Default::default() }), Command::Txn(_)));
@@ -86,7 +87,7 @@ fn only_a_set_that_needs_it_is_a_transaction() {
 #[test]
 fn what_contradicts_itself_is_refused() {
     let refused = |set: v1::SetRequest| {
-        let request = set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default(), false);
+        let request = set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default());
         request.expect_err("it is refused").to_string()
     };
     let both = v1::SetRequest { lease: 7, keep_lease: true, ..Default::default() };
@@ -108,7 +109,7 @@ fn a_condition_is_reported_alike_in_every_form() {
     let mut set = |set: v1::SetRequest| {
         let asked = set.if_mod_revision;
         let request =
-            set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default(), false).unwrap();
+            set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default()).unwrap();
         let ClientRequest::Write(command) = &request else { panic!() };
         let outcome = store.apply_command(store.applied().next(), command);
         let header = Header {
@@ -118,7 +119,7 @@ fn a_condition_is_reported_alike_in_every_form() {
             revision: outcome.revision,
         };
         let response = ClientResponse { header, body: ResponseBody::Applied(outcome), guard: None };
-        set_response(response, written_key(&request).as_ref(), asked)
+        set_response(response, asked)
     };
     let plain = v1::SetRequest { if_mod_revision: Some(9), ..Default::default() };
     let marked = v1::SetRequest { request_id: "a".to_owned(), prev_kv: true, ..plain.clone() };

@@ -1,18 +1,34 @@
 //! Requests that go to the leader for a client of another node, and their responses.
 
-use lograft_kv::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+use lograft_kv::Outcome;
 use lograft_node::{
     Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseTime, RequestError,
 };
-use lograft_types::{EntryId, LeaseId, LogIndex, Membership, NodeId, Revision, Term};
-use tonic::Status;
+use lograft_types::{EntryId, LogIndex, Membership, NodeId, Revision, Term, level};
 use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
 
-use super::entry_id;
+use super::{entry_id, old_outcome};
 use crate::api::Certainty;
 use crate::proto::{OUTCOME, v1};
 
 const NOT_APPLIED: &str = Certainty::NotApplied.as_str();
+
+/// In the metadata of a stream of forwarded requests: the feature level of its sender.
+const FEATURE_LEVEL: &str = "lograft-feature-level";
+
+/// The call that opens a stream of forwarded requests, from a node of this feature level.
+pub(in crate::peer) fn forward_stream<T>(requests: T, feature_level: u32) -> Request<T> {
+    let mut call = Request::new(requests);
+    call.metadata_mut().insert(FEATURE_LEVEL, feature_level.into());
+    call
+}
+
+/// The feature level of the node that opens a stream of forwarded requests; 0 if it does not say.
+pub(in crate::peer) fn level_of<T>(call: &Request<T>) -> u32 {
+    let said = call.metadata().get(FEATURE_LEVEL);
+    said.and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
 
 pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> v1::ForwardRequest {
     use v1::forward_request::Request;
@@ -44,13 +60,15 @@ pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> 
     }
 }
 
+/// The response for a node of this feature level.
 pub(in crate::peer) fn forward_response_to_wire(
     id: u64,
     result: Result<ForwardResponse, RequestError>,
+    feature_level: u32,
 ) -> v1::ForwardResponse {
     use v1::forward_response::Response;
     let response = match result {
-        Ok(ForwardResponse::Applied { id, outcome }) => Response::Applied(applied_to_wire(id, outcome)),
+        Ok(ForwardResponse::Applied { id, outcome }) => Response::Applied(applied_to_wire(id, outcome, feature_level)),
         Ok(ForwardResponse::ReadAt(index)) => {
             Response::ReadIndex(v1::ReadIndexResponse { index: index.get() })
         }
@@ -75,114 +93,14 @@ fn not_changed(message: String) -> v1::ForwardError {
     v1::ForwardError { reason: v1::forward_error::Reason::NotChanged.into(), message, leader_id: 0 }
 }
 
-fn applied_to_wire(id: EntryId, outcome: Outcome) -> v1::Applied {
-    let mut wire = v1::Applied {
-        term: id.term.get(),
-        index: id.index.get(),
-        revision: outcome.revision.get(),
-        ..Default::default()
+fn applied_to_wire(id: EntryId, outcome: Outcome, feature_level: u32) -> v1::Applied {
+    let effect = if feature_level >= level::OUTCOME {
+        let json = serde_json::to_vec(&outcome.effect.without_unasked()).expect("an effect is plain data");
+        v1::Applied { outcome: json.into(), ..Default::default() }
+    } else {
+        old_outcome::effect_to_wire(outcome.effect)
     };
-    match outcome.effect {
-        Effect::Set { prev } => {
-            wire.effect = v1::applied::Effect::Set.into();
-            wire.prev = prev.map(versioned_to_wire);
-        }
-        Effect::Deleted { prev } => {
-            wire.effect = v1::applied::Effect::Deleted.into();
-            wire.deleted = u64::from(prev.is_some());
-            wire.prev = prev.map(versioned_to_wire);
-        }
-        Effect::ConditionFailed { found } => {
-            wire.effect = v1::applied::Effect::ConditionFailed.into();
-            wire.found_mod_revision = found.get();
-        }
-        Effect::Txn(effect) => {
-            wire.effect = v1::applied::Effect::Txn.into();
-            wire.txn = Some(txn_to_wire(effect));
-        }
-        // Older versions know no other reason.
-        Effect::Refused(Refusal::TooLarge) => wire.effect = v1::applied::Effect::TooLarge.into(),
-        Effect::Refused(refusal) => {
-            wire.effect = v1::applied::Effect::Refused.into();
-            wire.refusal = serde_json::to_vec(&refusal).expect("a refusal is plain data").into();
-        }
-        Effect::Granted { lease } => {
-            wire.effect = v1::applied::Effect::Granted.into();
-            wire.lease = lease.get();
-        }
-        Effect::Revoked { lease, deleted } => {
-            wire.effect = v1::applied::Effect::Revoked.into();
-            (wire.lease, wire.deleted) = (lease.get(), deleted);
-        }
-        Effect::Noted => wire.effect = v1::applied::Effect::Noted.into(),
-    }
-    wire
-}
-
-fn txn_to_wire(effect: TxnEffect) -> v1::TxnEffect {
-    use v1::op_effect::Effect;
-    let all = |kvs: Vec<KeyValue>, more, count| {
-        let pair = |kv: KeyValue| v1::Pair { key: kv.key, stored: Some(versioned_to_wire(kv.stored)) };
-        v1::Pairs { pairs: kvs.into_iter().map(pair).collect(), more, count }
-    };
-    let one = |kv: Option<KeyValue>| all(kv.into_iter().collect(), false, None);
-    let effects = effect.effects.into_iter().map(|effect| match effect {
-        OpEffect::Set { prev } => Effect::Set(one(prev)),
-        OpEffect::Deleted { existed, prev } => {
-            Effect::Deleted(v1::Pairs { count: Some(existed.into()), ..one(prev) })
-        }
-        OpEffect::RangeDeleted { deleted, prev } => Effect::RangeDeleted(all(prev, false, Some(deleted))),
-        OpEffect::Got(found) => Effect::Got(one(found)),
-        OpEffect::Listed(page) => Effect::Listed(all(page.items, page.more, page.count)),
-        OpEffect::Txn(inner) => Effect::Txn(txn_to_wire(inner)),
-    });
-    let effects = effects.map(|effect| v1::OpEffect { effect: Some(effect) }).collect();
-    v1::TxnEffect { succeeded: effect.succeeded, effects }
-}
-
-/// `None` if a part of it is unknown to this version.
-fn txn_from_wire(wire: v1::TxnEffect) -> Option<TxnEffect> {
-    use v1::op_effect::Effect;
-    let all = |pairs: Vec<v1::Pair>| {
-        let kv = |pair: v1::Pair| Some(versioned_from_wire(pair.stored?).of(&pair.key));
-        pairs.into_iter().map(kv).collect::<Option<Vec<_>>>()
-    };
-    let one = |pairs: v1::Pairs| Some(all(pairs.pairs)?.pop());
-    let effects = wire.effects.into_iter().map(|effect| {
-        Some(match effect.effect? {
-            Effect::Set(prev) => OpEffect::Set { prev: one(prev)? },
-            Effect::Deleted(gone) => OpEffect::Deleted { existed: gone.count? > 0, prev: one(gone)? },
-            Effect::RangeDeleted(gone) => {
-                OpEffect::RangeDeleted { deleted: gone.count?, prev: all(gone.pairs)? }
-            }
-            Effect::Got(found) => OpEffect::Got(one(found)?),
-            Effect::Listed(page) => {
-                OpEffect::Listed(Page { items: all(page.pairs)?, more: page.more, count: page.count })
-            }
-            Effect::Txn(inner) => OpEffect::Txn(txn_from_wire(inner)?),
-        })
-    });
-    Some(TxnEffect { succeeded: wire.succeeded, effects: effects.collect::<Option<_>>()? })
-}
-
-fn versioned_from_wire(stored: v1::Versioned) -> Versioned {
-    Versioned {
-        value: stored.value,
-        create_revision: Revision::new(stored.create_revision),
-        mod_revision: Revision::new(stored.mod_revision),
-        version: stored.version,
-        lease: LeaseId::new(stored.lease),
-    }
-}
-
-fn versioned_to_wire(stored: Versioned) -> v1::Versioned {
-    v1::Versioned {
-        value: stored.value,
-        create_revision: stored.create_revision.get(),
-        mod_revision: stored.mod_revision.get(),
-        version: stored.version,
-        lease: stored.lease.get(),
-    }
+    v1::Applied { term: id.term.get(), index: id.index.get(), revision: outcome.revision.get(), ..effect }
 }
 
 fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
@@ -241,28 +159,14 @@ pub(in crate::peer) fn forward_response_from_wire(
 }
 
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
-    let prev = applied.prev.map(versioned_from_wire);
-    let unknown = || lost("the leader's response has an effect unknown to this version: upgrade");
-    let effect = match v1::applied::Effect::try_from(applied.effect) {
-        Ok(v1::applied::Effect::Set) => Effect::Set { prev },
-        Ok(v1::applied::Effect::Deleted) => Effect::Deleted { prev },
-        Ok(v1::applied::Effect::ConditionFailed) => {
-            Effect::ConditionFailed { found: Revision::new(applied.found_mod_revision) }
-        }
-        Ok(v1::applied::Effect::Txn) => Effect::Txn(applied.txn.and_then(txn_from_wire).ok_or_else(unknown)?),
-        Ok(v1::applied::Effect::TooLarge) => Effect::Refused(Refusal::TooLarge),
-        Ok(v1::applied::Effect::Refused) => {
-            Effect::Refused(serde_json::from_slice(&applied.refusal).map_err(|_| unknown())?)
-        }
-        Ok(v1::applied::Effect::Granted) => Effect::Granted { lease: LeaseId::new(applied.lease) },
-        Ok(v1::applied::Effect::Revoked) => {
-            Effect::Revoked { lease: LeaseId::new(applied.lease), deleted: applied.deleted }
-        }
-        Ok(v1::applied::Effect::Noted) => Effect::Noted,
-        Ok(v1::applied::Effect::Unspecified) | Err(_) => return Err(unknown()),
+    let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
+    let effect = if applied.outcome.is_empty() {
+        old_outcome::effect_from_wire(applied)
+    } else {
+        serde_json::from_slice(&applied.outcome).ok()
     };
-    let outcome = Outcome { revision: Revision::new(applied.revision), effect };
-    Ok(ForwardResponse::Applied { id: entry_id(applied.term, applied.index), outcome })
+    let effect = effect.ok_or_else(|| lost("the leader's response has an effect unknown to this version: upgrade"))?;
+    Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 
 fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
@@ -302,4 +206,56 @@ pub(in crate::peer) fn took_no_more() -> Status {
 /// Whether a stream of forwarded requests ended with [`took_no_more`].
 pub(in crate::peer) fn is_took_no_more(status: &Status) -> bool {
     status.metadata().get(OUTCOME).is_some_and(|outcome| outcome == NOT_APPLIED)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lograft_kv::{Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, Versioned};
+    use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+    use lograft_types::LeaseId;
+    use prost::Message;
+
+    use super::*;
+
+    /// What a node of this level hears of an effect, and the bytes that this takes.
+    fn sent(effect: Effect, feature_level: u32) -> (Effect, usize) {
+        let outcome = Outcome { revision: Revision::new(9), effect };
+        let applied = ForwardResponse::Applied { id: entry_id(1, 2), outcome };
+        let wire = forward_response_to_wire(7, Ok(applied), level_of(&forward_stream((), feature_level)));
+        let bytes = wire.encoded_len();
+        match forward_response_from_wire(wire, "n1") {
+            Ok(ForwardResponse::Applied { outcome, .. }) => (outcome.effect, bytes),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_an_older_member_gets_the_previous_value_without_asking() {
+        let prev = Some(Versioned { value: vec![7; 1000].into(), ..Versioned::default() });
+        let (set, deleted) = (Effect::Set { prev: prev.clone() }, Effect::Deleted { prev });
+        assert_eq!(sent(set.clone(), level::OUTCOME).0, Effect::Set { prev: None });
+        let existed = Effect::Deleted { prev: Some(Versioned::default()) };
+        assert_eq!(sent(deleted.clone(), level::OUTCOME).0, existed);
+        for effect in [set, deleted] {
+            assert_eq!(sent(effect.clone(), level::OUTCOME - 1).0, effect);
+        }
+        assert_eq!(level_of(&Request::new(())), 0, "older versions say nothing");
+    }
+
+    #[test]
+    fn the_longest_outcome_of_a_deleted_range_fits_into_a_message() {
+        let (key, revision) = (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
+        let stored = Versioned {
+            value: Bytes::new(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: u64::MAX,
+            lease: LeaseId::new(1 << 60),
+        };
+        let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.of(&key); MAX_TOUCHED_KEYS] };
+        let effect = Effect::Txn(TxnEffect { succeeded: true, effects: vec![gone] });
+        let (heard, bytes) = sent(effect.clone(), level::OUTCOME);
+        assert!(heard == effect && bytes < MAX_PEER_MESSAGE_BYTES, "{bytes} bytes");
+    }
 }

@@ -13,11 +13,12 @@ use crate::state::plausible;
 /// The format that this program writes, and the newest that it reads.
 pub const DATABASE_FORMAT: u32 = 2;
 /// The levels above 7 that a file can need, each with the first version that has it.
-const NEEDED: [(u32, &str); 4] = [
+const NEEDED: [(u32, &str); 5] = [
     (level::OWNER, "0.1.0"),
     (level::RIGHTS, "0.1.0"),
     (level::QUOTA, "0.1.0"),
     (level::REQUEST_SHARES, "0.1.0"),
+    (level::OUTCOME, "0.1.0"),
 ];
 /// The longest header line: the largest configuration, and room for the other fields.
 pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + 512;

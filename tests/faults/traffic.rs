@@ -1,0 +1,39 @@
+//! What a write makes nodes send each other.
+
+use lograft::proto::v1;
+
+use crate::links::Links;
+use crate::support::{Cluster, Place, free_ports, set_request};
+
+const VALUE_BYTES: u64 = 1 << 20;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_previous_value_travels_back_from_the_leader_only_if_it_is_asked_for() {
+    let (directory, ports) = (tempfile::tempdir().expect("a directory"), free_ports(6));
+    let links = Links::start(&ports[3..]).await;
+    let place = |at: usize| Place {
+        data_dir: directory.path().join(format!("n{}", at + 1)),
+        log_path: directory.path().join(format!("n{}.log", at + 1)),
+        client_port: ports[at],
+        peer_port: ports[3 + at],
+        advertised_port: links.ports[at],
+    };
+    let mut cluster = Cluster::placed((0..3).map(place).collect());
+    cluster.found();
+    for node in &mut cluster.nodes {
+        // A new leader would send entries again.
+        node.flags.push("--election-timeout=10s".to_owned());
+        node.start();
+    }
+    cluster.ready().await;
+    let follower = &cluster.nodes[(cluster.leader().await + 1) % 3];
+    for prev_kv in [false, true] {
+        follower.eventually_sets("k", &"x".repeat(VALUE_BYTES as usize)).await;
+        cluster.converge().await;
+        let before = links.passed_bytes();
+        let set = v1::SetRequest { prev_kv, ..set_request("k", "short") };
+        let answer = follower.kv().await.expect("a connection").set(set).await.expect("set").into_inner();
+        let passed = links.passed_bytes() - before;
+        assert_eq!((answer.prev_kv.is_some(), passed > VALUE_BYTES / 2), (prev_kv, prev_kv), "{passed} bytes");
+    }
+}
