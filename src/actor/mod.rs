@@ -21,6 +21,7 @@ mod tests;
 mod timeline;
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -294,7 +295,7 @@ impl Actor {
             // Lets the links and the ports run in between.
             tokio::task::yield_now().await;
         }
-        let mut turn = Turn { events: std::mem::take(&mut self.own_events), ..Turn::default() };
+        let mut turn = Turn { events: take(&mut self.own_events), ..Turn::default() };
         if turn.events.is_empty() && !self.unfinished {
             tokio::select! {
                 biased;
@@ -365,7 +366,7 @@ impl Actor {
         while let Ok(event) = self.chores.try_recv() {
             turn.events.push(event);
         }
-        let before_clients = std::mem::take(&mut turn.events);
+        let before_clients = take(&mut turn.events);
         // Bounded by the permits, which are released with the responses, after this turn at the earliest.
         while let Ok(message) = self.clients.try_recv() {
             self.on_client(message, turn);
@@ -477,41 +478,46 @@ impl Actor {
         self.streams.range(ended..).any(|(_, stream)| stream.from == Some(from))
     }
 
-    fn carry_out(&mut self, effects: Effects, now: Instant) {
+    fn carry_out(&mut self, mut effects: Effects, now: Instant) {
         // First, because this turn's messages may go to a new peer.
-        if let Some(peers) = effects.peers {
+        if let Some(peers) = effects.peers.take() {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
             self.outlets.set(peers);
             for peer in ids {
                 self.outlets.remember(peer, self.node.heard_of(peer));
             }
         }
-        for write in effects.writes {
+        for write in take(&mut effects.writes) {
             self.log.append(write);
         }
         if let Some(bytes) = effects.wanted_credit_bytes {
             self.log.want_credit(bytes);
         }
-        for (to, message) in effects.messages {
+        for (to, message) in take(&mut effects.messages) {
             self.outlets.push(to, message);
         }
-        for PeerResponse { reply_to, result } in effects.peer_responses {
+        for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
         }
         // Before the responses: whoever has an answer finds its change here.
-        self.feed.publish(self.node.present(), self.node.store().guard(), effects.replaced, effects.changes);
-        for (token, result) in effects.client_responses {
+        self.feed.publish(
+            self.node.present(),
+            self.node.store().guard(),
+            effects.replaced.take(),
+            take(&mut effects.changes),
+        );
+        for (token, result) in take(&mut effects.client_responses) {
             let request = self.requests.remove(&token).expect("the node answers each token once");
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.of(request.turn).cloned() } else { None };
             // Its request is executed even if the caller is gone.
             request.respond.send_with(result, now, batch);
         }
-        for (token, result) in effects.forward_responses {
+        for (token, result) in take(&mut effects.forward_responses) {
             let request = self.forwards.remove(&token).expect("the node answers each token once");
             request.respond.send(result, self.timeline.of(request.turn));
         }
-        for mut forward in effects.forwards {
+        for mut forward in take(&mut effects.forwards) {
             let id = forward.id;
             let client = forward.client.and_then(|token| self.requests.get(&token));
             forward.traceparent = client.and_then(|client| client.trace.as_ref()).map(Trace::traceparent);
@@ -520,6 +526,16 @@ impl Actor {
                 self.own_events.push(Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });
             }
         }
+        for transfer in take(&mut effects.transfers) {
+            if let Err(Transfer { to, term, .. }) = self.outlets.send_file(transfer) {
+                self.own_events.push(Event::TransferFailed { to, term });
+            }
+        }
+        self.start_chores(effects, now);
+    }
+
+    /// Hands what waits for the disk, or takes long, to other threads.
+    fn start_chores(&mut self, effects: Effects, now: Instant) {
         if let Some(load) = effects.load {
             self.load(load);
         }
@@ -558,11 +574,6 @@ impl Actor {
                 drop(store);
                 None
             });
-        }
-        for transfer in effects.transfers {
-            if let Err(Transfer { to, term, .. }) = self.outlets.send_file(transfer) {
-                self.own_events.push(Event::TransferFailed { to, term });
-            }
         }
     }
 

@@ -72,10 +72,7 @@ pub fn get_request(get: v1::GetRequest, limits: &Limits) -> Result<ClientRequest
 ///
 /// # Errors
 /// [`Invalid`] if it breaks a limit.
-pub fn set_request(
-    mut set: v1::SetRequest,
-    limits: &Limits,
-) -> Result<ClientRequest, Invalid> {
+pub fn set_request(mut set: v1::SetRequest, limits: &Limits) -> Result<ClientRequest, Invalid> {
     let once = once(std::mem::take(&mut set.request_id), set.issued_revision)?;
     let only_if = OnlyIf::new(set.if_mod_revision.take(), set.if_lease.take())?;
     let command = match set_op(set, limits)? {
@@ -174,10 +171,7 @@ pub(crate) fn marked(command: Command, once: Option<Once>) -> Command {
 ///
 /// # Errors
 /// [`Invalid`] if it breaks a limit.
-pub fn delete_request(
-    delete: v1::DeleteRequest,
-    limits: &Limits,
-) -> Result<ClientRequest, Invalid> {
+pub fn delete_request(delete: v1::DeleteRequest, limits: &Limits) -> Result<ClientRequest, Invalid> {
     let once = once(delete.request_id, delete.issued_revision)?;
     let only_if = OnlyIf::new(delete.if_mod_revision, delete.if_lease)?;
     let key = key(delete.key, delete.key_bytes, limits)?;

@@ -112,8 +112,7 @@ fn get(get: v1::GetRequest) -> &'static str {
 
 fn set(set: v1::SetRequest) -> &'static str {
     let v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, .. } = set.clone();
-    let plain =
-        v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, ..Default::default() };
+    let plain = v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, ..Default::default() };
     if set != plain {
         return write(keys::set_request(set, &LIMITS));
     }

@@ -295,8 +295,9 @@ impl Link {
         // The latest heartbeat, and when it left.
         let beat = Mutex::new((0, Instant::now()));
         let mut append_answers = client.append_entries(ReceiverStream::new(append_queue)).await?.into_inner();
-        let forward_stream = wire::forward_stream(ReceiverStream::new(forward_queue), self.introduction.feature_level);
-let forward_answers = client.forward(forward_stream).await?.into_inner();
+        let forward_stream =
+            wire::forward_stream(ReceiverStream::new(forward_queue), self.introduction.feature_level);
+        let forward_answers = client.forward(forward_stream).await?.into_inner();
         {
             let mut others = pin!(async {
                 tokio::try_join!(

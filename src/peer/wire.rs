@@ -18,7 +18,8 @@ mod forward;
 mod old_outcome;
 
 pub(super) use forward::{
-    forward_response_from_wire, forward_response_to_wire, forward_stream, forward_to_wire, level_of, is_took_no_more, took_no_more,
+    forward_response_from_wire, forward_response_to_wire, forward_stream, forward_to_wire, is_took_no_more,
+    level_of, took_no_more,
 };
 
 /// The envelope of a message. Every message carries it in fields of the same names.

@@ -112,7 +112,7 @@ impl Audience {
 /// What a port serves, and its limits. All listeners of the port share it.
 #[derive(Clone)]
 pub(crate) struct Port {
-    pub(crate) audience: Audience,
+    audience: Audience,
     routes: Router,
     budget: RequestBudget,
     timeouts: Timeouts,

@@ -11,12 +11,12 @@ use lograft_storage::{
 };
 use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tracing::{info, warn};
 
+use super::error::StartError;
+use super::ports::{Listeners, Ports, PortsTls};
 use super::routes::newcomer_router;
-use super::{CLIENT_GRACE, PEER_GRACE, PortsTls, StartError, bind, shares};
 use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::api::ApiError;
 use crate::client::HttpUrl;
@@ -24,8 +24,6 @@ use crate::config::{ConfigError, Existing, Founded, ServerConfig};
 use crate::grpc::Reworded;
 use crate::peer::Dialer;
 use crate::peer::join::{Introduced, JoinResult, Joined, MAX_CALLERS, Newcomer, NewcomerService};
-use crate::port::hosts::Hosts;
-use crate::port::{Audience, Port};
 use crate::proto::v1::raft_server::RaftServer;
 use crate::server::systemd;
 
@@ -205,24 +203,11 @@ pub(super) async fn become_member(
         callers,
     };
     let routes = Routes::new(Reworded(RaftServer::new(service))).into_axum_router();
-    let shares = shares(config);
-    let peers = Port::new(Audience::Peers, routes, &config.limits, shares.peers, PEER_GRACE);
     let names = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
     let (awaited, missing) = watch::channel(names);
-    let routes = newcomer_router(missing.clone());
-    let for_clients =
-        |audience| Port::new(audience, routes.clone(), &config.limits, shares.clients, CLIENT_GRACE);
-    let (clients, observers) = (for_clients(Audience::Clients), for_clients(Audience::Observers));
-    let (mut ports, hosts) = (JoinSet::new(), Hosts::of(config));
-    let (_serves, stopping) = watch::channel(false);
-    for (port, tls, urls, flag) in [
-        (peers, &tls.peers, &config.listen_peer_urls, "--listen-peer-urls"),
-        (clients, &tls.clients, &config.listen_client_urls, "--listen-client-urls"),
-        (observers, &tls.observers, &config.listen_metrics_urls, "--listen-metrics-urls"),
-    ] {
-        let bound = bind(urls.clone(), port.audience.as_str(), flag).await?;
-        port.named(hosts.clone()).servers(bound, tls, &stopping).for_each(|server| drop(ports.spawn(server)));
-    }
+    let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
+    let listeners = Listeners::bind(config, None).await?;
+    let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
     systemd::ready(&ApiError::waits_for(&missing.borrow()).message);
     let outcome = newcomer.ask(&mut called, &awaited).await;
     // The ports are bound again when the node serves.

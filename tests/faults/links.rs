@@ -73,7 +73,8 @@ impl Links {
     pub(crate) async fn start(peer_ports: &[u16]) -> Self {
         let nodes = peer_ports.len();
         let gates = (0..nodes * nodes).map(|_| watch::Sender::new(Gate::Pass)).collect();
-        let gates = Arc::new(Gates { nodes, gates, places: Mutex::default(), passed_bytes: AtomicU64::new(0) });
+        let gates =
+            Arc::new(Gates { nodes, gates, places: Mutex::default(), passed_bytes: AtomicU64::new(0) });
         let ports = free_ports(nodes);
         let mut proxies = JoinSet::new();
         for (to, (port, peer_port)) in ports.iter().zip(peer_ports).enumerate() {

@@ -34,6 +34,10 @@ async fn a_previous_value_travels_back_from_the_leader_only_if_it_is_asked_for()
         let set = v1::SetRequest { prev_kv, ..set_request("k", "short") };
         let answer = follower.kv().await.expect("a connection").set(set).await.expect("set").into_inner();
         let passed = links.passed_bytes() - before;
-        assert_eq!((answer.prev_kv.is_some(), passed > VALUE_BYTES / 2), (prev_kv, prev_kv), "{passed} bytes");
+        assert_eq!(
+            (answer.prev_kv.is_some(), passed > VALUE_BYTES / 2),
+            (prev_kv, prev_kv),
+            "{passed} bytes"
+        );
     }
 }

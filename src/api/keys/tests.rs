@@ -108,8 +108,7 @@ fn a_condition_is_reported_alike_in_every_form() {
     let mut store = lograft_kv::Store::new();
     let mut set = |set: v1::SetRequest| {
         let asked = set.if_mod_revision;
-        let request =
-            set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default()).unwrap();
+        let request = set_request(v1::SetRequest { key: "k".to_owned(), ..set }, &Limits::default()).unwrap();
         let ClientRequest::Write(command) = &request else { panic!() };
         let outcome = store.apply_command(store.applied().next(), command);
         let header = Header {

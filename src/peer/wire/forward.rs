@@ -68,7 +68,9 @@ pub(in crate::peer) fn forward_response_to_wire(
 ) -> v1::ForwardResponse {
     use v1::forward_response::Response;
     let response = match result {
-        Ok(ForwardResponse::Applied { id, outcome }) => Response::Applied(applied_to_wire(id, outcome, feature_level)),
+        Ok(ForwardResponse::Applied { id, outcome }) => {
+            Response::Applied(applied_to_wire(id, outcome, feature_level))
+        }
         Ok(ForwardResponse::ReadAt(index)) => {
             Response::ReadIndex(v1::ReadIndexResponse { index: index.get() })
         }
@@ -165,7 +167,8 @@ fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFai
     } else {
         serde_json::from_slice(&applied.outcome).ok()
     };
-    let effect = effect.ok_or_else(|| lost("the leader's response has an effect unknown to this version: upgrade"))?;
+    let effect =
+        effect.ok_or_else(|| lost("the leader's response has an effect unknown to this version: upgrade"))?;
     Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 
@@ -245,7 +248,8 @@ mod tests {
 
     #[test]
     fn the_longest_outcome_of_a_deleted_range_fits_into_a_message() {
-        let (key, revision) = (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
+        let (key, revision) =
+            (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
         let stored = Versioned {
             value: Bytes::new(),
             create_revision: revision,

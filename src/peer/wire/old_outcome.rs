@@ -124,9 +124,7 @@ pub(super) fn effect_from_wire(applied: v1::Applied) -> Option<Effect> {
         }
         Ok(v1::applied::Effect::Txn) => Effect::Txn(applied.txn.and_then(txn_from_wire)?),
         Ok(v1::applied::Effect::TooLarge) => Effect::Refused(Refusal::TooLarge),
-        Ok(v1::applied::Effect::Refused) => {
-            Effect::Refused(serde_json::from_slice(&applied.refusal).ok()?)
-        }
+        Ok(v1::applied::Effect::Refused) => Effect::Refused(serde_json::from_slice(&applied.refusal).ok()?),
         Ok(v1::applied::Effect::Granted) => Effect::Granted { lease: LeaseId::new(applied.lease) },
         Ok(v1::applied::Effect::Revoked) => {
             Effect::Revoked { lease: LeaseId::new(applied.lease), deleted: applied.deleted }
