@@ -265,7 +265,14 @@ impl Api {
             return Ok(());
         }
         let allowed = check(guard, Caller::current().as_ref(), lacks);
-        allowed.map_err(|denial| self.denied(denial.into(), None))
+        allowed.map_err(|denial| {
+            let read = if let Denial::Forbidden(Right::Read(range)) = &denial {
+                Some(Act::of_read(range))
+            } else {
+                None
+            };
+            self.denied(denial.into(), read)
+        })
     }
 
     /// The caller may not know all keys that are attached to a lease.
@@ -284,6 +291,26 @@ impl Api {
             None
         })?;
         Ok(name)
+    }
+
+    /// Checks that the caller is a user, if rights are checked.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED, or there is no leader in time.
+    pub(crate) async fn check_user(&self, timeout: Option<Duration>) -> Result<(), ApiError> {
+        if check(self.rights(timeout).await?.as_deref(), Caller::current().as_ref(), |_, _| None).is_ok() {
+            return Ok(());
+        }
+        // The user or the token may be so new that this node has not heard of it.
+        let confirmed = self.handle.request(ClientRequest::Barrier, timeout).await.map_err(no_leader)?;
+        self.user(confirmed.guard.as_deref()).map(drop)
+    }
+
+    /// Whether the caller is a user who may not grant leases, as far as this node knows.
+    pub(super) fn may_not_grant(&self) -> bool {
+        let lacks = |access: &Access, user: &str| access.lacks(user, Right::Lease);
+        let allowed = check(self.handle.feed().guard().as_deref(), Caller::current().as_ref(), lacks);
+        matches!(allowed, Err(Denial::Forbidden(_)))
     }
 
     /// Checks that the caller has a right over the cluster, by rights that a majority confirms: a node that has just started,
@@ -319,6 +346,13 @@ impl Api {
             return Ok(());
         }
         self.has_right(self.handle.feed().guard().as_deref(), Right::Observe)
+    }
+
+    /// Whether the rights of this state keep a transaction of the caller out of the log.
+    pub(super) fn is_kept_out(&self, store: &Store, txn: &Txn) -> bool {
+        let may_write_nothing =
+            |user: String| store.access().lacks_any_write(&user, &Command::Txn(txn.clone())).is_some();
+        self.denial(store, txn).is_some() || known_user(store).is_some_and(may_write_nothing)
     }
 
     /// Why the caller may not carry out a transaction as of this state, if there is a reason.
@@ -610,4 +644,4 @@ fn no_leader(error: RequestError) -> RequestError {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_client::MAX_LEASE_NAME_BYTES;
-use lograft_kv::{Command, Effect, Label, Lease, Store, Versioned, owner_id};
+use lograft_kv::{Command, Effect, Label, Lease, Refusal, Store, Versioned, owner_id};
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 use tokio::time::Instant;
@@ -44,7 +44,9 @@ impl Api {
         }
         // Positive as a signed number, for clients that know no other.
         let id = if id == 0 { rand::random_range(1..=i64::MAX as u64) } else { id };
+        let until = self.deadline(timeout);
         self.check_lease_share(LeaseId::new(id), timeout).await?;
+        let timeout = Some(until.saturating_duration_since(Instant::now()));
         let grant = |label| Command::Grant { lease: LeaseId::new(id), ttl_ms, label };
         let mut granted = self.change_lease(grant(Some(Label { name, since_s: now_s() })), timeout).await;
         if granted.as_ref().is_err_and(|error| error.needs_upgrade) {
@@ -87,6 +89,14 @@ impl Api {
     ) -> Result<v1::RevokeResponse, ApiError> {
         let lease = lease_id(revoke.id)?;
         let until = self.deadline(timeout);
+        // Who may add nothing to the log must not fill it with attempts. They may still have a lease from other times.
+        if self.may_not_grant() {
+            let (_, store) =
+                self.view(Consistency::Linearizable, timeout).await.map_err(ApiError::not_applied)?;
+            if known_user(&store).is_some() && !has_lease(&store, lease) {
+                return Err(ApiError::refused(&Refusal::NoLease(lease)));
+            }
+        }
         // Whoever does not have the lease is refused later, and costs nothing here.
         let count = |store: &Store| if has_lease(store, lease) { store.count_attached(lease) } else { 0 };
         let work = self.admit_work(count, until).await?;

@@ -12,13 +12,17 @@ use super::{Api, ApiError};
 /// The metrics tell the quotas of so many roles: each is several numbers.
 const MEASURED_ROLES: usize = 100;
 
+/// Their text has about half as many bytes.
+const TEXT_BYTES: usize = 128 << 10;
+
 impl Api {
     /// Everything that the node measures, in the text format of Prometheus.
     ///
     /// # Errors
-    /// The caller is no observer, or the node has stopped.
+    /// The caller is no observer, too many responses are not read, or the node has stopped.
     pub async fn metrics(&self) -> Result<String, ApiError> {
         self.observes()?;
+        self.room_for(TEXT_BYTES, self.deadline(None)).await?;
         let status = self.handle.status().await?;
         let has_quota = |access: Arc<Access>| access.roles.values().any(|role| !role.quota.is_nothing());
         let store = if self.handle.feed().guard().is_some_and(has_quota) {

@@ -56,11 +56,7 @@ impl Api {
         let least = txn.most_work().min(MAX_TOUCHED_KEYS) / UNSEEN_SHARE;
         // Whoever lacks the right is refused later, and costs nothing here.
         let count = |store: &Store| {
-            if self.denial(store, txn).is_some() {
-                0
-            } else {
-                store.touches_by(txn, MAX_TOUCHED_KEYS).max(least)
-            }
+            if self.is_kept_out(store, txn) { 0 } else { store.touches_by(txn, MAX_TOUCHED_KEYS).max(least) }
         };
         self.admit_work(count, until).await
     }

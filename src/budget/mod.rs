@@ -81,13 +81,23 @@ const ROOM_PATIENCE: Duration = Duration::from_secs(60);
 /// Lists that may be on their way through the node. A page without its values takes up to 100 KiB.
 const LISTS: usize = 128;
 
-/// Streams of a port that are no watches, such as those of keep-alives: for one client, if it is alone.
+/// Places for the streams of keep-alives of a port: for one user who is alone.
 ///
 /// 10,000: as many as watches. They take up to 210 MiB with their connections.
 const STREAMS: usize = 10_000;
 
+/// Places for the streams that need no user, those of health and of reflection: for one address that is alone. They are apart
+/// from the others, because a stranger may have any number of addresses.
+const PUBLIC_STREAMS: usize = 10_000;
+
+/// A stream of reflection takes this many of them. If nobody reads it, it holds a few descriptors: some 200 KiB.
+const REFLECTION_PLACES: usize = 50;
+
 /// One connection may fill the sending budget divided by this.
 const CONNECTION_SHARE: usize = 4;
+
+/// How the paths of gRPC's reflection begin.
+pub(crate) const REFLECTION: &str = "/grpc.reflection.";
 
 tokio::task_local! {
     /// The ticket of the request that is being served.
@@ -103,6 +113,7 @@ pub(crate) struct RequestBudget {
     watches: Arc<Pool>,
     lists: Arc<Pool>,
     streams: Arc<Pool>,
+    public_streams: Arc<Pool>,
     max_pending_bytes: usize,
     max_request_bytes: usize,
     /// The most that one connection may have in the sending budget.
@@ -140,6 +151,8 @@ pub(crate) struct RequestTicket {
     /// For the headers and for what serves the request.
     cost: Mutex<Option<Share>>,
     is_stream: AtomicBool,
+    /// Of a stream of reflection, which the gRPC library serves by itself.
+    _place: Option<Share>,
     /// For the response.
     room: Mutex<Option<Room>>,
 }
@@ -183,6 +196,7 @@ impl RequestBudget {
             watches: Pool::new(sending_bytes),
             lists: Pool::new(LISTS),
             streams: Pool::new(STREAMS),
+            public_streams: Pool::new(PUBLIC_STREAMS),
             spare_bytes: receiving_bytes / 4 * 3,
             share_bytes: (sending_bytes / CONNECTION_SHARE).max(response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
@@ -234,13 +248,26 @@ impl ConnectionBudget {
         }
         self.begun.fetch_add(1, Ordering::Relaxed);
         let cost = cost?;
+        let is_reflection = request.uri().path().starts_with(REFLECTION);
+        let place = is_reflection.then(|| self.public_places(REFLECTION_PLACES)).transpose()?;
         self.open.fetch_add(1, Ordering::Relaxed);
         Ok(Arc::new(RequestTicket {
             connection: Arc::clone(self),
             cost: Mutex::new(Some(cost)),
             is_stream: AtomicBool::new(false),
+            _place: place,
             room: Mutex::default(),
         }))
+    }
+
+    /// Addresses share some budgets, not users: those are needed before anybody is known.
+    fn address(&self) -> Tenant {
+        self.from.map(Tenant::at).unwrap_or_default()
+    }
+
+    fn public_places(&self, places: usize) -> Result<Share, RequestError> {
+        let (what, limit) = ("the number of streams of health and reflection", PUBLIC_STREAMS / places);
+        self.port.public_streams.take(self.address(), places).ok_or(RequestError::Overloaded { what, limit })
     }
 
     /// The open requests that are no streams.
@@ -257,8 +284,7 @@ impl ConnectionBudget {
         } else {
             self.port.spare_bytes
         };
-        // Addresses share this budget, not users: it is needed before anybody is known.
-        self.port.receive(self.from.map(Tenant::at).unwrap_or_default(), bytes, kept_bytes)
+        self.port.receive(self.address(), bytes, kept_bytes)
     }
 
     /// So many frames have come.
@@ -392,11 +418,6 @@ impl Drop for RequestTicket {
     }
 }
 
-/// The ticket of the request that is being served, to go on with it in another task.
-pub(crate) fn current() -> Option<Arc<RequestTicket>> {
-    TICKET.try_with(Arc::clone).ok()
-}
-
 /// Runs `serve` with this as the ticket of the request that is being served, if there is one.
 pub(crate) async fn within<F: Future>(ticket: Option<Arc<RequestTicket>>, serve: F) -> F::Output {
     match ticket {
@@ -445,7 +466,7 @@ pub(crate) fn stream_ticket() -> StreamTicket {
     StreamTicket(ticket)
 }
 
-/// The same for a stream that is no watch. The caller keeps its place until the stream ends.
+/// The same for a stream of keep-alives. The caller keeps its place until the stream ends.
 ///
 /// # Errors
 /// [`RequestError::Overloaded`] if there is no place now.
@@ -459,7 +480,23 @@ pub(crate) fn begin_stream(tenant: Tenant) -> Result<Option<Share>, RequestError
     Ok(Some(place))
 }
 
+/// The same for a stream that needs no user.
+///
+/// # Errors
+/// As for [`begin_stream`].
+pub(crate) fn begin_public_stream() -> Result<Option<Share>, RequestError> {
+    let place = TICKET.try_with(|ticket| ticket.connection.public_places(1)).ok().transpose()?;
+    stream_ticket();
+    Ok(place)
+}
+
 impl StreamTicket {
+    /// A place for one more message of this stream to be under way. `None`: the tenant has half of its places already, and
+    /// may need the others for new streams.
+    pub(crate) fn further_place(&self, tenant: Tenant) -> Option<Share> {
+        self.0.as_ref()?.connection.port.streams.take_leaving(tenant, 1, STREAMS / 2)
+    }
+
     /// For what is done on behalf of this stream: see [`within`].
     pub(crate) fn ticket(&self) -> Option<Arc<RequestTicket>> {
         self.0.clone()

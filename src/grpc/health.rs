@@ -19,7 +19,6 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::actor::NodeHandle;
 use crate::api::ApiError;
-use crate::api::caller::tenant;
 use crate::budget;
 use crate::shared_answer::SharedAnswer;
 
@@ -115,8 +114,7 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let tenant = tenant(self.handle.feed().guard().as_deref());
-        let place = budget::begin_stream(tenant).map_err(ApiError::from)?;
+        let place = budget::begin_public_stream().map_err(ApiError::from)?;
         let watched = self.find(&request.into_inner().service);
         let (handle, last) = (self.handle.clone(), self.last.clone());
         let start = (handle, last, place, None);

@@ -1,15 +1,19 @@
 //! The service `Lease`.
 
 use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Streaming};
 
 use super::deadline;
 use crate::api::caller::Caller;
 use crate::api::{Api, ApiError};
-use crate::budget;
+use crate::budget::tenants::{Share, Tenant};
+use crate::budget::{self, StreamTicket};
 use crate::proto::v1;
 use crate::proto::v1::lease_server::Lease;
 
@@ -46,28 +50,19 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<v1::KeepAliveRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, tonic::Status> {
-        let place = budget::begin_stream(self.0.tenant()).map_err(ApiError::from)?;
-        let (api, caller, ticket) = (self.0.clone(), Caller::current(), budget::current());
-        let answered = request.into_inner().map(move |asked| {
-            let (api, caller, ticket) = (api.clone(), caller.clone(), ticket.clone());
-            async move {
-                let answered = budget::within(ticket, api.keep_alive(asked?, None));
-                Ok::<_, tonic::Status>(match caller {
-                    Some(caller) => caller.scope(answered).await?,
-                    None => answered.await?,
-                })
-            }
-        });
-        // After an error the client begins anew, perhaps at another node.
-        let mut has_failed = false;
-        let until_error = answered.buffered(KEEP_ALIVES).take_while(move |answer| {
-            // Until the stream ends.
-            let _ = &place;
-            let goes_on = !has_failed;
-            has_failed |= answer.is_err();
-            std::future::ready(goes_on)
-        });
-        Ok(Response::new(Box::pin(until_error.take_until(self.0.handle().feed().closed()))))
+        // A stream may be silent for ever, so nobody gets one who is no user.
+        self.0.check_user(deadline::of(request.metadata())).await?;
+        let tenant = self.0.tenant();
+        let keep_alives = KeepAlives {
+            _place: budget::begin_stream(tenant).map_err(ApiError::from)?,
+            api: self.0.clone(),
+            caller: Caller::current(),
+            tenant,
+            ticket: budget::stream_ticket(),
+            requests: Some(request.into_inner()),
+            under_way: FuturesOrdered::new(),
+        };
+        Ok(Response::new(Box::pin(keep_alives.take_until(self.0.handle().feed().closed()))))
     }
 
     async fn time_to_live(
@@ -84,5 +79,73 @@ impl Lease for LeaseService {
     ) -> Result<Response<v1::LeaseListResponse>, tonic::Status> {
         let timeout = deadline::of(request.metadata());
         Ok(Response::new(self.0.leases(request.into_inner(), timeout).await?))
+    }
+}
+
+type Answer = Result<v1::KeepAliveResponse, tonic::Status>;
+
+/// The responses of a stream of keep-alives, in the order of its requests.
+///
+/// A keep-alive of a few bytes takes kilobytes while it is under way. So the place of the stream is good for one, and each
+/// further one needs a place of its own.
+struct KeepAlives {
+    _place: Option<Share>,
+    api: Api,
+    caller: Option<Caller>,
+    tenant: Tenant,
+    ticket: StreamTicket,
+    /// `None`: no more are taken.
+    requests: Option<Streaming<v1::KeepAliveRequest>>,
+    under_way: FuturesOrdered<BoxFuture<'static, Answer>>,
+}
+
+impl KeepAlives {
+    /// Begins the requests that have arrived, as far as there are places.
+    fn take_requests(&mut self, context: &mut Context<'_>) {
+        while let Some(requests) = &mut self.requests
+            && self.under_way.len() < KEEP_ALIVES
+        {
+            let place = match self.under_way.len() {
+                0 => None,
+                _ => match self.ticket.further_place(self.tenant) {
+                    None => return,
+                    place => place,
+                },
+            };
+            match requests.poll_next_unpin(context) {
+                Poll::Pending => return,
+                Poll::Ready(None) => self.requests = None,
+                Poll::Ready(Some(request)) => self.begin(request, place),
+            }
+        }
+    }
+
+    fn begin(&mut self, request: Result<v1::KeepAliveRequest, tonic::Status>, place: Option<Share>) {
+        let (api, caller, ticket) = (self.api.clone(), self.caller.clone(), self.ticket.ticket());
+        self.under_way.push_back(Box::pin(async move {
+            let _place = place;
+            let answered = budget::within(ticket, api.keep_alive(request?, None));
+            Ok(match caller {
+                Some(caller) => caller.scope(answered).await?,
+                None => answered.await?,
+            })
+        }));
+    }
+}
+
+impl Stream for KeepAlives {
+    type Item = Answer;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer>> {
+        self.take_requests(context);
+        match ready!(self.under_way.poll_next_unpin(context)) {
+            None if self.requests.is_some() => Poll::Pending,
+            Some(Err(error)) => {
+                // The client begins anew, perhaps at another node.
+                (self.requests, self.under_way) = (None, FuturesOrdered::new());
+                Poll::Ready(Some(Err(error)))
+            }
+            answer => Poll::Ready(answer),
+        }
     }
 }

@@ -399,6 +399,32 @@ async fn a_stream_keeps_many_leases_alive_and_ends_with_its_node() {
     assert_eq!(kept.message().await.unwrap(), None, "the client goes on at another node");
 }
 
+#[tokio::test]
+async fn a_stranger_gets_no_stream_of_keep_alives() {
+    let (api, script) = crate::scripted_node::api(Limits::default());
+    let port = Port::open_api((crate::api::caller::tests::with_rights(api).await, script)).await;
+    let silent = tokio_stream::pending::<v1::KeepAliveRequest>();
+    let refused = LeaseClient::new(port.channel().await).keep_alive(silent).await.unwrap_err();
+    assert_eq!(refused.code(), Code::Unauthenticated);
+}
+
+#[tokio::test]
+async fn streams_of_reflection_are_few_and_leave_holders_their_places() {
+    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+    let (port, _) = port().await;
+    let mut reflection = ServerReflectionClient::new(port.channel().await);
+    let mut open = Vec::new();
+    let refused = loop {
+        match reflection.server_reflection_info(tokio_stream::pending()).await {
+            Ok(stream) => open.push(stream),
+            Err(refused) => break refused,
+        }
+        assert!(open.len() <= 200);
+    };
+    assert_eq!((open.len(), refused.code()), (200, Code::ResourceExhausted));
+    LeaseClient::new(port.channel().await).keep_alive(tokio_stream::pending()).await.unwrap();
+}
+
 const LISTED: [&str; 7] = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",

@@ -6,7 +6,8 @@
 //!
 //! If the log is required (`--audit-log-required`), a change is noted before it is made, too, and refused if that fails.
 //!
-//! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next line says how many there were.
+//! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next refusal of the same user that has a
+//! line says how many there were.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata, OpenOptions};
@@ -14,7 +15,6 @@ use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
@@ -29,8 +29,11 @@ use crate::tls::{Certificate, today};
 /// So many certificates are told apart. After more, each of them is news again.
 const MAX_CERTIFICATES: usize = 10_000;
 
-/// The most characters of a refused request's path in its line: it may be as long as a request's headers.
-const MAX_ASKED_CHARS: usize = 200;
+/// The line of a refusal has at most so many characters of the path, and of each key: strangers must not fill the disk.
+const MAX_REFUSED_CHARS: usize = 200;
+
+/// It names at most so many keys, and as many ranges.
+const MAX_REFUSED_KEYS: usize = 4;
 
 tokio::task_local! {
     /// The method and the path of the request that is being served.
@@ -45,13 +48,19 @@ pub(crate) struct Audit {
     is_required: bool,
     failures: RateLimitedLog,
     /// The refusals of each user. So nobody uses up the lines of others.
-    refusals: Mutex<BTreeMap<Option<String>, RecentLines>>,
-    /// Refusals without a line since the last one.
-    omitted: AtomicU64,
+    refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
     /// What is wrong with the file.
     problems: RecentLines,
     /// The certificates that were shown since the start, by [`Certificate::id`].
     certificates: Mutex<BTreeSet<String>>,
+}
+
+/// What the rights have refused one user.
+#[derive(Debug, Default)]
+struct Refusals {
+    lines: RecentLines,
+    /// Those without a line since the last one.
+    omitted: u64,
 }
 
 /// The file that is open.
@@ -77,7 +86,7 @@ pub(crate) struct Act {
     /// A lease, a role, a user, a member, a certificate or a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     of: Option<String>,
-    /// So many refusals have no line of their own since the last one.
+    /// So many refusals of this user have no line of their own since the last one.
     #[serde(skip_serializing_if = "is_zero")]
     omitted: u64,
 }
@@ -110,7 +119,6 @@ impl Audit {
             is_required,
             failures: RateLimitedLog::default(),
             refusals: Mutex::default(),
-            omitted: AtomicU64::new(0),
             problems: RecentLines::default(),
             certificates: Mutex::default(),
         })
@@ -142,21 +150,22 @@ impl Audit {
 
     /// Notes that the rights have refused the request that is being served. `change`: what it would have changed.
     pub(crate) fn refused(&self, from: Option<IpAddr>, user: Option<String>, change: Option<Act>) {
-        let mut of = ASKED.try_with(Clone::clone).ok().flatten();
-        if let Some((end, _)) = of.as_ref().and_then(|of| of.char_indices().nth(MAX_ASKED_CHARS)) {
-            of.as_mut().expect("it was just there").truncate(end);
-        }
-        let change = change.unwrap_or_default();
+        let of = ASKED.try_with(Clone::clone).ok().flatten();
+        let act = Act { user, change: "refused", of, ..change.unwrap_or_default() }.shortened();
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let lines = refusals.entry(user.clone()).or_default();
-        let is_news = lines.is_news(format!("{from:?} {of:?} {:?}", change.keys.first()));
-        drop(refusals);
-        if is_news {
-            let omitted = self.omitted.swap(0, Ordering::Relaxed);
-            self.note(from, &Act { user, change: "refused", of, omitted, ..change }, None);
-        } else {
-            self.omitted.fetch_add(1, Ordering::Relaxed);
+        let own = refusals.entry(act.user.clone()).or_default();
+        if !own.lines.is_news(format!(
+            "{from:?} {:?} {:?} {:?}",
+            act.of,
+            act.keys.first(),
+            act.ranges.first()
+        )) {
+            own.omitted += 1;
+            return;
         }
+        let omitted = std::mem::take(&mut own.omitted);
+        drop(refusals);
+        self.note(from, &Act { omitted, ..act }, None);
     }
 
     /// Notes that somebody has shown this certificate, if it is for the first time.
@@ -287,6 +296,30 @@ impl Act {
         Self { change: "backup", ..Self::default() }
     }
 
+    /// Somebody reads these keys.
+    pub(crate) fn of_read(range: &KeyRange) -> Self {
+        let mut act = Self::default();
+        if *range == KeyRange::only(&range.start) {
+            act.keys.push(text(&range.start));
+        } else {
+            act.ranges.push((text(&range.start), range.end.as_deref().map(text)));
+        }
+        act
+    }
+
+    /// The same with only the beginnings of its first keys.
+    fn shortened(mut self) -> Self {
+        self.keys.truncate(MAX_REFUSED_KEYS);
+        self.ranges.truncate(MAX_REFUSED_KEYS);
+        let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
+        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.of) {
+            if let Some((end, _)) = text.char_indices().nth(MAX_REFUSED_CHARS) {
+                text.truncate(end);
+            }
+        }
+        self
+    }
+
     /// The same on behalf of this user, unless it names one.
     pub(crate) fn by(self, user: impl FnOnce() -> Option<String>) -> Self {
         Self { user: self.user.or_else(user), ..self }
@@ -398,6 +431,27 @@ mod tests {
         assert!(!line.contains("secret"), "{line}");
         let expected = r#""from":"10.0.0.7","user":"ann","change":"txn","keys":["a","b"],"revision":null}"#;
         assert!(line.ends_with(&format!("{expected}\n")), "{line}");
+    }
+
+    #[test]
+    fn a_refusal_has_a_short_line_and_those_without_one_count_for_their_own_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let audit = Audit::open(&path, false).unwrap();
+        let long = Op::Delete { key: vec![1; 4096].into(), prev_kv: false };
+        let txn = Command::Txn(Txn { success: vec![long; 128], ..Txn::default() });
+        let read = || Some(Act::of_read(&KeyRange::only(&Bytes::from_static(b"k"))));
+        (0..3).for_each(|_| audit.refused(None, Some("eve".to_owned()), Act::of(&txn, None)));
+        audit.refused(None, Some("ann".to_owned()), read());
+        audit.refused(None, Some("eve".to_owned()), read());
+        let lines = std::fs::read_to_string(&path).unwrap();
+        let [long, of_ann, of_eve] = lines.lines().collect::<Vec<_>>()[..] else { panic!("{lines}") };
+        assert!(long.len() < 8 << 10, "{} bytes", long.len());
+        assert!(
+            of_ann.ends_with(r#""user":"ann","change":"refused","keys":["k"],"revision":null}"#),
+            "{of_ann}"
+        );
+        assert!(of_eve.contains(r#""user":"eve","change":"refused","keys":["k"],"omitted":2"#), "{of_eve}");
     }
 
     fn lines(path: &Path) -> usize {

@@ -45,7 +45,7 @@ use hosts::Hosts;
 
 use crate::actor::change_feed::MAX_WATCHES;
 use crate::api::ApiError;
-use crate::budget::{RequestBudget, WORKING};
+use crate::budget::{self, RequestBudget, WORKING};
 use crate::client::HttpUrl;
 use crate::client::net::{Listener, Stream};
 use crate::observe::audit::Audit;
@@ -253,7 +253,7 @@ impl Port {
     /// How long the body of a request may take. `None` for a stream that has no known end.
     fn body_timeout(&self, path: &str) -> Option<Duration> {
         match self.audience {
-            Audience::Clients if path.starts_with("/grpc.reflection.") => Some(REFLECTION),
+            Audience::Clients if path.starts_with(budget::REFLECTION) => Some(REFLECTION),
             Audience::Clients if path == KEEP_ALIVE => None,
             Audience::Peers if PEER_STREAMS.contains(&path) => None,
             Audience::Clients | Audience::Peers | Audience::Observers => Some(self.body),

@@ -32,7 +32,7 @@ fn prefix(message_bytes: usize) -> Vec<u8> {
 }
 
 fn request(node: &Node, method: &str, body: Body) -> http::Request<Body> {
-    http::Request::post(format!("http://127.0.0.1:{}/lograft.v1.Kv/{method}", node.client_port))
+    http::Request::post(format!("http://127.0.0.1:{}/lograft.v1.{method}", node.client_port))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(body)
@@ -77,7 +77,7 @@ async fn half_sent_requests_take_little_memory_and_end_in_time() {
             let half = [prefix(MIB + MIB / 4), vec![b'x'; MIB]].concat();
             let body =
                 tokio_stream::iter([Ok::<_, Infallible>(Bytes::from(half))]).chain(tokio_stream::pending());
-            let request = request(node, "Set", Body::new(axum::body::Body::from_stream(body)));
+            let request = request(node, "Kv/Set", Body::new(axum::body::Body::from_stream(body)));
             let channel = channel.clone();
             requests.spawn(async move {
                 let response = call(channel, request).await.expect("a response");
@@ -106,7 +106,7 @@ async fn responses_that_nobody_reads_take_little_memory() {
     for _ in 0..CONNECTIONS {
         let channel = node.channel().await.expect("a connection");
         for _ in 0..REQUESTS_EACH {
-            let request = request(node, "List", Body::new(axum::body::Body::from(message.clone())));
+            let request = request(node, "Kv/List", Body::new(axum::body::Body::from(message.clone())));
             let channel = channel.clone();
             requests.spawn(async move { call(channel, request).await.expect("a response") });
         }
@@ -144,7 +144,7 @@ async fn watches_that_nobody_reads_take_little_memory_and_hold_up_nobody() {
     for _ in 0..CONNECTIONS {
         let channel = node.channel().await.expect("a connection");
         for _ in 0..REQUESTS_EACH {
-            let request = request(node, "Watch", Body::new(axum::body::Body::from(message.clone())));
+            let request = request(node, "Kv/Watch", Body::new(axum::body::Body::from(message.clone())));
             let channel = channel.clone();
             requests.spawn(async move { call(channel, request).await.expect("a response") });
         }
@@ -166,4 +166,25 @@ async fn watches_that_nobody_reads_take_little_memory_and_hold_up_nobody() {
     let heard = tokio::time::timeout(PATIENCE, watch.expect("a watch").into_inner().message()).await;
     let heard = heard.expect("it is told at once").expect("no end").expect("no end");
     assert_eq!((heard.events.len(), heard.complete_revision), (1, last));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alives_that_wait_take_little_memory() {
+    // Without a majority, each of them waits for as long as it may.
+    let mut cluster = Cluster::start(3).await;
+    cluster.nodes[0].set("k", "v").await.expect("the node knows that rights are not checked");
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    let node = &cluster.nodes[0];
+    let one = v1::KeepAliveRequest { id: 7 }.encode_to_vec();
+    let burst = Bytes::from([prefix(one.len()), one].concat().repeat(64));
+    let (channel, mut requests) = (node.channel().await.expect("a connection"), JoinSet::new());
+    for _ in 0..1500 {
+        let request = request(node, "Lease/KeepAlive", Body::new(axum::body::Body::from(burst.clone())));
+        let channel = channel.clone();
+        requests.spawn(async move {
+            let response = call(channel, request).await.expect("a response");
+            drop(axum::body::to_bytes(axum::body::Body::new(response.into_body()), MIB).await);
+        });
+    }
+    watch(node, requests).await;
 }

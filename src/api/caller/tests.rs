@@ -26,7 +26,7 @@ async fn guarded() -> Api {
     with_rights(scripted_node::api(Limits::default()).0).await
 }
 
-async fn with_rights(api: Api) -> Api {
+pub(crate) async fn with_rights(api: Api) -> Api {
     let right = |prefix: &'static str, write| KeyRight { prefix: prefix.into(), read: true, write };
     let root = Role { keys: vec![right("", true)], operator: true, ..Role::default() };
     let ann = Role { keys: vec![right("a", false)], lease: true, ..Role::default() };
@@ -502,4 +502,22 @@ async fn a_role_has_as_many_watches_as_its_quota_and_the_metrics_tell_how_many()
     }
     drop(first);
     assert_eq!(code(begin().await), Code::Ok, "there is room again");
+}
+
+#[tokio::test]
+async fn who_may_write_nothing_adds_nothing_to_the_log_by_leases_or_by_hanging_up() {
+    let (api, script) = scripted_node::api(Limits::default());
+    let api = with_rights(api).await;
+    let writes =
+        || script.seen().iter().filter(|(request, _)| matches!(request, ClientRequest::Write(_))).count();
+    let before = writes();
+    assert_eq!(
+        code(named("eyes").scope(api.revoke(v1::RevokeRequest { id: 7 }, None)).await),
+        Code::NotFound
+    );
+    assert_eq!(writes(), before);
+    let range = KeyRange { start: "b".into(), end: Some("b".into()) };
+    let txn = Txn { success: vec![lograft_kv::Op::DeleteRange { range, prev_kv: false }], ..Txn::default() };
+    let work = named("eyes").scope(api.admit(&txn, api.deadline(None))).await.unwrap();
+    assert!(work.is_none(), "work that is dropped writes an entry");
 }
