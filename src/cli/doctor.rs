@@ -185,7 +185,9 @@ fn sizes(dir: &Path) -> (u64, u64) {
 fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
     let path = dir.join("doctor.tmp");
     let mut times = Histogram::new(3).expect("three digits are possible");
-    let measured = File::create(&path).and_then(|mut file| {
+    // The node's user may have put a link there, and root may run this.
+    drop(std::fs::remove_file(&path));
+    let measured = File::create_new(&path).and_then(|mut file| {
         for _ in 0..FLUSHES {
             let begun = Instant::now();
             file.write_all(&[0; 4096])?;

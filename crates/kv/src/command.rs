@@ -124,6 +124,12 @@ impl Command {
             Self::Delete { .. } | Self::Revoke { .. } | Self::Forget { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
             Self::By(_, command) | Self::Once(_, command) => command.only_deletes(),
+            // A token that has leaked cannot wait until there is room.
+            Self::Access(
+                AccessChange::RemoveToken { .. }
+                | AccessChange::RemoveUser { .. }
+                | AccessChange::RemoveRole { .. },
+            ) => true,
             Self::Set { .. }
             | Self::Bump { .. }
             | Self::Grant { .. }

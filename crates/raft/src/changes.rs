@@ -18,7 +18,6 @@ use lograft_types::{EntryId, EntryMeta, LogIndex, NodeId, mark};
 use super::effects::{Effects, NewEntries};
 use super::handover::Handover;
 use super::quorum::{Configuration, VoteResult};
-use super::replication::Leader;
 use super::{Raft, Role};
 
 /// Why a change of the members is refused.
@@ -51,7 +50,7 @@ pub enum ChangeRefusal {
     },
     /// The voters that keep up now are too few to commit anything.
     NoQuorum {
-        /// The voters that are silent or far behind.
+        /// The voters that are silent or far behind, or that lag and cannot write.
         missing: BTreeSet<NodeId>,
     },
 }
@@ -104,7 +103,7 @@ impl Raft {
         {
             return Err(ChangeRefusal::Behind { node, match_index: match_index(node), last_index });
         }
-        let keeps_up = |voter| voter == self.config.id || self.is_heard_with(voter, leader.first_own());
+        let keeps_up = |voter| self.keeps_up(voter);
         if next.vote_result(|voter| Some(keeps_up(voter))) != VoteResult::Won {
             let missing = next.voters().into_iter().filter(|&voter| !keeps_up(voter)).collect();
             return Err(ChangeRefusal::NoQuorum { missing });
@@ -116,12 +115,10 @@ impl Raft {
     /// others must stay enough for a majority by themselves: a new voter that fails, too, must not stop the cluster.
     ///
     /// # Errors
-    /// The voters that are silent or far behind.
+    /// The voters that are silent or far behind, or that lag and cannot write.
     pub fn may_gain_votes(&self, next: &Configuration) -> Result<(), BTreeSet<NodeId>> {
-        let first_own = self.as_leader().map_or(LogIndex::ZERO, Leader::first_own);
-        let keeps_up = |voter: &NodeId| *voter == self.config.id || self.is_heard_with(*voter, first_own);
         let (present, missing): (BTreeSet<_>, BTreeSet<_>) =
-            self.log.configuration().incoming().iter().partition(|voter| keeps_up(voter));
+            self.log.configuration().incoming().iter().partition(|voter| self.keeps_up(**voter));
         let is_enough = next.vote_result(|voter| Some(present.contains(&voter))) == VoteResult::Won;
         if missing.is_empty() || is_enough { Ok(()) } else { Err(missing) }
     }
@@ -129,6 +126,16 @@ impl Raft {
     /// On a leader: whether this peer has answered within an election timeout, and has almost all of the log.
     pub fn has_caught_up(&self, peer: NodeId) -> bool {
         self.is_heard_with(peer, self.near_the_end())
+    }
+
+    /// On a leader: whether a commit can count on this node. One whose disk is full or stuck still answers heartbeats.
+    fn keeps_up(&self, node: NodeId) -> bool {
+        let Some(leader) = self.as_leader() else { return node == self.config.id };
+        let Some(peer) = leader.progress(node) else { return node == self.config.id };
+        // A learner never says that it can lead.
+        let can_write =
+            if self.log.configuration().is_voter(node) { peer.can_lead() } else { !peer.disk_full() };
+        self.is_heard_with(node, leader.first_own()) && (can_write || peer.match_index() >= self.commit)
     }
 
     fn is_heard_with(&self, peer: NodeId, index: LogIndex) -> bool {

@@ -55,6 +55,8 @@ fn deletes_are_taken_while_the_disk_is_nearly_full() {
     let deleted = bench.ask(ClientRequest::Write(delete("k")));
     bench.persist();
     assert!(bench.applied(deleted).is_some());
+    let removal = lograft_kv::AccessChange::RemoveUser { name: "eve".to_owned() };
+    assert!(lograft_kv::Command::Access(removal).only_deletes(), "and so are rights that are taken away");
 }
 
 #[test]
