@@ -28,6 +28,8 @@ const LOOK: Duration = Duration::from_millis(20);
 const RESTART_MS: u64 = 2_000;
 /// Deletions are forgotten so soon that watches start over.
 pub const DELETIONS_AGE_MS: u64 = 2_000;
+/// What a disk says to whoever uses it after its power has failed.
+pub const DISK_STOPPED: &str = "disk has stopped";
 /// The ports of each node.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
@@ -162,6 +164,10 @@ async fn serve(config: ServerConfig, stopped: oneshot::Receiver<()>, seen: Arc<M
         ActorEnd::Removed(index) => End::GoneForGood(format!("removed by entry {index}")),
         ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
             End::GoneForGood(reason.to_string())
+        }
+        // Its power has failed in this very millisecond.
+        ActorEnd::Halted(reason) if reason.to_string().contains(DISK_STOPPED) => {
+            End::Failed(reason.to_string())
         }
         ActorEnd::Halted(reason) => {
             // No disk fails here, and no peer lies.
@@ -412,6 +418,11 @@ impl Cluster {
             self.repair();
         }
         for at in 0..self.nodes.len() {
+            if self.runs(at) && self.simulation.disk(&self.data_dir(at)).has_stopped() {
+                self.kill(at, false);
+                let pause = Duration::from_millis(self.chance.between(100, RESTART_MS));
+                self.start_after(at, pause);
+            }
             let node = &mut self.nodes[at];
             if let Some(end) = node.running.as_ref().and_then(|running| running.task.take()) {
                 tracing::info!(node = node.name, ?end, "ended");

@@ -13,15 +13,19 @@ use crate::cluster::Cluster;
 const AWAY_MS: u64 = 1_500;
 /// The longest until links and disks are repaired, in milliseconds.
 const BROKEN_MS: u64 = 5_000;
+/// A node that starts makes about half as many changes to its disk.
+pub const START_CHANGES: u64 = 24;
 /// A full disk has up to so many bytes left: less than a node wants to have.
 const FULL_BYTES: u64 = 300 << 10;
 
 /// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Fault {
     /// A node loses its power: pages that were not flushed are lost or torn.
     PowerCut,
-    /// All nodes do.
+    /// A node loses its power, and again at a change of its disk while it starts, or soon after.
+    CutStart,
+    /// All nodes lose their power.
     Blackout,
     /// A process ends at once.
     Kill,
@@ -53,8 +57,9 @@ pub enum Fault {
 
 impl Fault {
     /// After these, everything has to go on by itself.
-    const TRANSIENT: [Self; 11] = [
+    const TRANSIENT: [Self; 12] = [
         Self::PowerCut,
+        Self::CutStart,
         Self::Blackout,
         Self::Kill,
         Self::Stop,
@@ -113,6 +118,11 @@ impl Cluster {
                 self.kill(node, fault == Fault::Kill);
                 self.start_after(node, away);
             }
+            Fault::CutStart => {
+                self.kill(node, false);
+                self.cut_power_after(node, chance.below(START_CHANGES));
+                self.start_after(node, away);
+            }
             Fault::Blackout => {
                 for node in all {
                     self.kill(node, false);
@@ -125,7 +135,10 @@ impl Cluster {
             }
             Fault::Pause => self.simulation.pause(machine, 2 * away),
             Fault::SlowTurns => self.simulation.slow_down(machine, broken),
-            Fault::OneWayCut => self.simulation.cut(machine, self.nodes[chance.pick(&all)].machine),
+            Fault::OneWayCut => {
+                let other = (node + 1 + chance.index((all.len() - 1).max(1))) % all.len();
+                self.simulation.cut(machine, self.nodes[other].machine);
+            }
             Fault::Partition => self.cut_off(node),
             Fault::ClientCut => {
                 let clients = chance.pick(&self.client_machines);
@@ -147,6 +160,11 @@ impl Cluster {
                 unreachable!("it needs an operator")
             }
         }
+    }
+
+    /// The power of a node fails after so many further changes to its disk, unless things are repaired before.
+    pub fn cut_power_after(&mut self, node: usize, changes: u64) {
+        self.simulation.disk(&self.data_dir(node)).stop_after(changes);
     }
 
     /// Cuts all links between a node and the others.
@@ -177,7 +195,9 @@ impl Cluster {
         self.faults.repaired_at = None;
         self.simulation.heal();
         for node in self.all() {
-            self.simulation.disk(&self.data_dir(node)).set_free_bytes(1 << 40);
+            let disk = self.simulation.disk(&self.data_dir(node));
+            disk.set_free_bytes(1 << 40);
+            disk.cancel_stop();
         }
     }
 

@@ -18,7 +18,7 @@ use lograft_fuzzing::chance::Chance;
 use crate::cluster::Cluster;
 use crate::{Verdict, Violation, locked, require, retry, sleep_ms};
 use doors::{Door, Failure};
-use model::{Answer, Call, History, Operation};
+use model::{Answer, Call, History, Known, Operation};
 
 const WRITERS: u64 = 4;
 const WATCHERS: u64 = 5;
@@ -37,6 +37,12 @@ struct Seen {
     has_ended: bool,
     /// The revision after all writes.
     last: Option<u64>,
+}
+
+impl Seen {
+    fn known(&self) -> Known {
+        Known { revision: self.newest, calls: self.calls.len() }
+    }
 }
 
 type Shared = Arc<Mutex<Seen>>;
@@ -79,7 +85,7 @@ impl Writer {
         answer
     }
 
-    fn note(&mut self, operation: Operation, known: u64, answer: Answer) {
+    fn note(&mut self, operation: Operation, known: Known, answer: Answer) {
         let mut seen = locked(&self.seen);
         if let Answer::Done(done) = &answer {
             seen.newest = seen.newest.max(done.revision);
@@ -111,7 +117,7 @@ impl Writer {
                 value,
             },
         };
-        let known = locked(&self.seen).newest;
+        let known = locked(&self.seen).known();
         let answer = loop {
             match self.send(&operation, id).await {
                 Ok(answer) => break answer,
@@ -128,7 +134,7 @@ impl Writer {
     }
 
     async fn write_once(&mut self, id: &str) {
-        let (key, known) = (format!("once/{id}"), locked(&self.seen).newest);
+        let (key, known) = (format!("once/{id}"), locked(&self.seen).known());
         let operation = Operation::set(&key);
         match self.send(&operation, "").await {
             Ok(answer) => self.note(operation, known, answer),
@@ -151,7 +157,7 @@ impl Writer {
                 serializable,
             },
         };
-        let known = if serializable { 0 } else { locked(&self.seen).newest };
+        let known = if serializable { Known::default() } else { locked(&self.seen).known() };
         if let Ok(answer) = self.send(&operation, "").await {
             self.note(operation, known, answer);
         }
@@ -223,7 +229,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let (door, operation) = (Door::Library(cluster.client(&nodes)), Operation::set(&key(watchers::WATCHED)));
     let last = cluster.wait("the last write", async move {
         let answer = retry(|| door.send(&operation, "last")).await;
-        Call { operation, known: 0, answer }
+        Call { operation, known: Known::default(), answer }
     })?;
     let Answer::Done(done) = &last.answer else {
         return Err(Violation(format!("it has no condition: {last:?}")));
@@ -240,10 +246,14 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             failure == Failure::Unknown,
             "{key} was called not applied, and is there at revision {mod_revision}"
         );
-        calls.push(Call { operation: Operation::set(&key), known: 0, answer: Answer::stored(*mod_revision) });
+        calls.push(Call {
+            operation: Operation::set(&key),
+            known: Known::default(),
+            answer: Answer::stored(*mod_revision),
+        });
     }
     let history = History::of(&calls)?;
-    calls.iter().try_for_each(|call| history.judge(call))?;
+    calls.iter().enumerate().try_for_each(|(position, call)| history.judge(position, call))?;
     require!(
         found == history.keys_at(&("once/".to_owned().."once0".to_owned()), u64::MAX),
         "the keys that were written once differ from what their writers were told"

@@ -13,10 +13,11 @@ use std::time::Duration;
 use lograft::client::v1;
 use lograft::client::v1::member_change::Change;
 use lograft_fuzzing::chance::Chance;
+use lograft_node::Status;
 use lograft_types::level;
 
 use crate::cluster::{Cluster, End};
-use crate::faults::Fault;
+use crate::faults::{Fault, START_CHANGES};
 use crate::{RECOVERY, Violation, require, sleep_ms};
 use ledger::Ledger;
 
@@ -46,6 +47,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     }
     for node in nodes {
         cluster.nodes[node].feature_level = feature_level;
+        cut_first_start(cluster, node, chance);
         cluster.start_after(node, Duration::from_millis(chance.below(1_500)));
     }
     let mut life = Life { cluster, chance, ledger: Ledger::default(), without_disk: None };
@@ -77,16 +79,24 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     Ok(life.ledger.settle(life.cluster)?.len() as u64)
 }
 
+/// Now and then, power fails while a node makes its directory.
+fn cut_first_start(cluster: &mut Cluster, node: usize, chance: &mut Chance) {
+    let changes = chance.below(START_CHANGES);
+    if chance.percent(30) && cluster.faults.strikes(Fault::CutStart, &cluster.nodes[node].name) {
+        cluster.cut_power_after(node, changes);
+    }
+}
+
 impl Life<'_> {
     fn all(&self) -> Vec<usize> {
         self.cluster.all()
     }
 
-    /// Has these nodes make a change of the members, however many attempts that takes.
+    /// Has these nodes make a change of the members, however many attempts that takes. A fault may strike in the middle.
     fn change(&mut self, through: &[usize], change: Change) -> Result<(), Violation> {
         let (client, what) = (self.cluster.client(through), format!("{change:?} is made"));
         let change = v1::MemberChange { change: Some(change) };
-        self.cluster.wait(&what, async move {
+        let changed = self.cluster.spawn(async move {
             // The response to an earlier removal may have been lost.
             while let Err(error) = client.member_change(vec![change.clone()]).await
                 && !error.to_string().contains("is no member")
@@ -94,7 +104,13 @@ impl Life<'_> {
                 tracing::info!(%error, "the members are not changed");
                 sleep_ms(100).await;
             }
-        })
+        });
+        // A change takes about as long.
+        self.cluster.run_for(Duration::from_millis(self.chance.below(30)))?;
+        if self.chance.percent(50) {
+            self.cluster.strike(self.chance);
+        }
+        self.cluster.until(&what, |_| changed.take())
     }
 
     /// Faults strike for a while, with pauses of at most so many milliseconds.
@@ -134,7 +150,9 @@ impl Life<'_> {
     fn has_three_voters(&self) -> bool {
         let nodes = self.cluster.nodes.len();
         let voters = |at: usize| {
-            let members = self.cluster.status(at)?.members;
+            // Until a change is committed, the voters before it are needed, too.
+            let is_settled = |status: &Status| status.configuration_index <= status.commit_index;
+            let members = self.cluster.status(at).filter(is_settled)?.members;
             Some(members.iter().filter(|member| !member.learner && !member.leaving).count())
         };
         nodes >= 3 && (0..nodes).all(|at| voters(at) == Some(nodes))
@@ -184,15 +202,19 @@ impl Life<'_> {
         let known = self.all();
         let node = self.cluster.add_node();
         let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+        // No fault may start it before it has its flags.
+        let new = self.cluster.nodes.pop().expect("it was just added");
         known.iter().for_each(|at| self.cluster.start(*at));
         self.change(&known, Change::Add(v1::AddMember { name, peer_urls: vec![url], no_auto_promote }))?;
+        self.cluster.nodes.push(new);
         let listed = self.cluster.listed(&self.all());
         let flags = &mut self.cluster.nodes[node].flags;
         flags.insert("initial-cluster", listed);
         flags.insert("initial-cluster-state", "existing".to_owned());
+        cut_first_start(self.cluster, node, self.chance);
         self.cluster.start(node);
         let pause = Duration::from_millis(self.chance.below(4_000));
-        self.cluster.run_for(pause)
+        self.cluster.disturb(pause, self.chance)
     }
 
     /// A member is added, and removed soon after, whatever it knows by then. It must learn of that, and end.
@@ -200,9 +222,6 @@ impl Life<'_> {
         let no_auto_promote = self.chance.percent(50);
         self.grow(no_auto_promote)?;
         let newest = self.cluster.nodes.len() - 1;
-        if self.chance.percent(30) {
-            self.cluster.strike(self.chance);
-        }
         let others: Vec<_> = (0..newest).collect();
         self.change(
             &others,

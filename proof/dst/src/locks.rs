@@ -86,8 +86,8 @@ impl Contender {
         loop {
             let (ttl, name) =
                 (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
-            // Some give up waiting.
-            let patience = Duration::from_millis(self.chance.pick(&[300, 60_000, 60_000, 60_000]));
+            // Some give up waiting. The others wait for longer than the judge does.
+            let patience = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
             let Ok(Ok(lock)) = timeout(patience, self.client.campaign(LOCK, name.into(), ttl)).await else {
                 sleep_ms(self.chance.below(200)).await;
                 continue;

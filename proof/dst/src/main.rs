@@ -7,13 +7,16 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use lograft_dst::faults::Fault;
 use lograft_dst::play::{Scenario, Summary, Workload};
 use lograft_types::marks;
 
 /// A long run tells its progress after so many seeds.
 const PROGRESS_SEEDS: u64 = 250;
+
+/// So many seeds of every workload must bring every kind of fault.
+const THOROUGH_SEEDS: u64 = 100;
 
 /// Whole clusters of Lograft under a seed: real servers and clients on simulated machines
 #[derive(Debug, Parser)]
@@ -54,7 +57,12 @@ fn main() -> ExitCode {
             let faults = arguments.faults.map(BTreeSet::from_iter);
             play_one(&Scenario { workload, seed, faults }, arguments.json)
         }
-        _ => report(&play_all(&arguments), arguments.plain),
+        _ => {
+            let runs = play_all(&arguments);
+            let is_thorough =
+                arguments.workload.is_none() && runs.len() >= THOROUGH_SEEDS as usize * Workload::ALL.len();
+            report(&runs, arguments.plain) && (!is_thorough || is_sound(&runs))
+        }
     };
     if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
@@ -123,6 +131,30 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         scenario.arguments().join(" ")
     ));
     false
+}
+
+/// Prints what makes seeds that have passed prove less than they seem to. Returns whether there is nothing.
+fn is_sound(runs: &[(Scenario, Summary)]) -> bool {
+    let never_struck = Fault::value_variants()
+        .iter()
+        .filter(|fault| runs.iter().all(|(_, run)| !run.faults.contains_key(fault)));
+    let mut doubts: Vec<_> = never_struck.map(|fault| format!("{fault:?} has never struck")).collect();
+    for workload in Workload::ALL {
+        let mut own = runs.iter().filter(|(scenario, _)| scenario.workload == workload);
+        match own.find(|(_, run)| run.judged > 0) {
+            None => doubts.push(format!("{} has judged nothing", workload.name())),
+            Some((scenario, run)) if scenario.play_apart().hash != run.hash => {
+                doubts.push(format!(
+                    "{}, seed {}: it plays differently the second time",
+                    workload.name(),
+                    scenario.seed
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    doubts.iter().for_each(|doubt| say(doubt));
+    doubts.is_empty()
 }
 
 fn totals(runs: &[&Summary]) -> String {

@@ -185,6 +185,19 @@ impl MemOs {
         disk.stop_at = Some(disk.counts.changes() + changes);
     }
 
+    /// Takes back [`Self::stop_after`], unless its moment has come.
+    pub fn cancel_stop(&self) {
+        if !self.has_stopped() {
+            self.lock().stop_at = None;
+        }
+    }
+
+    /// Whether the moment of [`Self::stop_after`] has come.
+    pub fn has_stopped(&self) -> bool {
+        let disk = self.lock();
+        disk.stop_at.is_some_and(|stop_at| disk.counts.changes() >= stop_at)
+    }
+
     /// How often each operation was called.
     pub fn counts(&self) -> OpCounts {
         self.lock().counts

@@ -92,12 +92,20 @@ impl Answer {
     }
 }
 
+/// What clients knew before a request was first sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Known {
+    /// The answer has to reflect this revision.
+    pub(super) revision: u64,
+    /// So many calls were answered: none of them can reflect this one.
+    pub(super) calls: usize,
+}
+
 /// A request that was answered.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) operation: Operation,
-    /// The answer has to reflect this revision, which somebody knew before the request was sent.
-    pub(super) known: u64,
+    pub(super) known: Known,
     pub(super) answer: Answer,
 }
 
@@ -106,6 +114,8 @@ pub(super) struct Call {
 pub(super) struct History {
     /// What each key held from each revision on.
     keys: BTreeMap<String, BTreeMap<u64, Option<KeyValue>>>,
+    /// For each revision after the first, how many calls were answered before its write was sent.
+    sent_after: Vec<usize>,
     last: u64,
 }
 
@@ -143,26 +153,23 @@ impl History {
                 };
                 history.keys.entry(key.clone()).or_default().insert(revision, value.map(kv));
             }
+            history.sent_after.push(call.known.calls);
             history.last = revision;
         }
         Ok(history)
     }
 
-    /// Checks that an answer was true, and no older than its request.
-    pub(super) fn judge(&self, call: &Call) -> Result<(), Violation> {
+    /// Checks that the answer of the call at this position was true between its request and its response.
+    pub(super) fn judge(&self, position: usize, call: &Call) -> Result<(), Violation> {
         let expected = |at| self.carry_out(&call.operation, at).0;
+        let possible_writes = self.sent_after.iter().take_while(|answered| **answered <= position).count();
+        let mut possible = call.known.revision..=1 + possible_writes as u64;
         let Answer::Done(done) = &call.answer else {
-            require!(
-                (call.known..=self.last).any(|at| expected(at) == call.answer),
-                "this was never so: {call:?}"
-            );
+            require!(possible.any(|at| expected(at) == call.answer), "this was not so at its time: {call:?}");
             return Ok(());
         };
         let at = done.revision - u64::from(done.changed > 0);
-        require!(
-            (call.known..=self.last).contains(&at),
-            "an answer is of the past, or of a revision that is gone: {call:?}"
-        );
+        require!(possible.contains(&at), "an answer is of the past, or of a revision that is gone: {call:?}");
         require!(expected(at) == call.answer, "{call:?} should be {:?}", expected(at));
         Ok(())
     }

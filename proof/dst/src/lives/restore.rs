@@ -7,6 +7,7 @@ use lograft::client::v1::change_auth_request::Change;
 use lograft::client::{Client, Error, v1};
 
 use super::{Ledger, Life, WRITERS};
+use crate::cluster::DISK_STOPPED;
 use crate::faults::Fault;
 use crate::{Violation, read_all, require, retry, revision_of, set_request};
 
@@ -146,6 +147,8 @@ impl Life<'_> {
         let changed =
             found.values().find(|kv| kv.mod_revision <= revision && before.get(&kv.key) != Some(kv));
         require!(changed.is_none(), "a restored key is not what it was: {changed:?}");
+        let gone = before.values().find(|kv| kv.mod_revision <= revision && !found.contains_key(&kv.key));
+        require!(gone.is_none(), "the backup is of revision {revision}, and lacks {gone:?}");
         let restored = self.cluster.wait("the role and the lease are there", Belongings::read(client))?;
         require!(restored == belongings, "{belongings:?} was restored as {restored:?}");
         self.ledger = Ledger::with(found.into_keys().collect());
@@ -173,10 +176,9 @@ impl Life<'_> {
                         restored.header.state_hash,
                     );
                 }
-                Err(error) => require!(
-                    is_cut && error.to_string().contains("disk has stopped"),
-                    "a restore fails: {error}"
-                ),
+                Err(error) => {
+                    require!(is_cut && error.to_string().contains(DISK_STOPPED), "a restore fails: {error}")
+                }
             }
         }
         self.cluster.nodes[node].last_end = None;
