@@ -96,10 +96,11 @@ pub struct WatchMessage {
 
 impl Api {
     /// Begins a watch. One without a beginning tells what changes from now on, so this node first hears what is old news to
-    /// others. Without a majority it soon begins with what this node has.
+    /// others. Without a majority it soon begins with what this node has. One that first tells what is there is a read, and
+    /// needs a majority like any other.
     ///
     /// # Errors
-    /// A broken limit, too many watches, or changes that are gone.
+    /// A broken limit, too many watches, changes that are gone, or no leader in time.
     pub async fn watch(&self, watch: v1::WatchRequest) -> Result<Watch, ApiError> {
         let wanted = Wanted {
             sets: !watch.no_set,
@@ -110,11 +111,15 @@ impl Api {
         };
         let position = position(&watch)?;
         let goes_on = !watch.position.is_empty();
+        let is_read = watch.initial && !goes_on;
         let range = range(watch, self.limits())?;
         let feed = self.handle.feed();
         self.may_read(feed.guard().as_deref(), [&range])?;
         if position.is_none() {
             self.is_current().await;
+        } else if is_read && !self.is_current().await {
+            // An election may take longer than that has waited.
+            self.handle.request(ClientRequest::Barrier, None).await?;
         }
         let present = feed.present().revision;
         let position = position.unwrap_or_else(|| Position::at(present));

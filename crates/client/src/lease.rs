@@ -9,7 +9,11 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::call::{Call, decode};
+use super::write::{DrawnGrant, DrawnRevoke, Write};
 use super::{Client, Error, v1};
+
+const GRANT: &str = "/lograft.v1.Lease/Grant";
+const REVOKE: &str = "/lograft.v1.Lease/Revoke";
 
 /// A lease is kept alive this often in its time.
 ///
@@ -49,33 +53,32 @@ impl Drop for Keeper {
 }
 
 impl Client {
-    /// Grants a lease without keeping it alive. Without an id, it gets a random one.
+    /// Grants a lease without keeping it alive. Without an id, it gets a random one, and another endpoint is asked if a
+    /// response is lost. With one, the request is sent once: an earlier attempt could grant it again after its end.
     ///
     /// # Errors
     /// See [`Error`].
-    pub async fn grant(&self, mut grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
-        let is_ours = grant.id == 0;
-        if is_ours {
-            grant.id = rand::random_range(1..=i64::MAX as u64);
+    pub async fn grant(&self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
+        if grant.id != 0 {
+            return self.write(GRANT, grant).await;
         }
-        let id = grant.id;
-        let granted = self.write("/lograft.v1.Lease/Grant", grant).await;
-        if is_ours && matches!(granted, Err(Error::UnknownOutcome(_))) {
-            // Nobody else has this id: if there is such a lease, a request was applied whose response was lost.
-            let kept = self.keep_alive(id).await?;
-            if kept.ttl_ms > 0 {
-                return Ok(v1::GrantResponse { header: kept.header, id, ttl_ms: kept.ttl_ms });
-            }
-        }
-        granted
+        let mut grant = DrawnGrant(grant);
+        grant.renew();
+        self.write(GRANT, grant).await
     }
 
-    /// Ends a lease, and deletes the keys that are attached to it.
+    /// Ends a lease, and deletes the keys that are attached to it. The request is sent once: an earlier attempt could end
+    /// the next lease with this id. [`Lease::revoke`] knows that there will be none, and sends it again.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn revoke(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
-        self.write("/lograft.v1.Lease/Revoke", v1::RevokeRequest { id }).await
+        self.write(REVOKE, v1::RevokeRequest { id }).await
+    }
+
+    /// The same for a lease whose id this library has drawn.
+    pub(super) async fn revoke_drawn(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
+        self.write(REVOKE, DrawnRevoke(v1::RevokeRequest { id })).await
     }
 
     /// Gives a lease its whole time again, once.
@@ -238,7 +241,7 @@ impl Lease {
     /// See [`Error`]. The lease then ends by itself when its time is over.
     pub async fn revoke(self) -> Result<(), Error> {
         self.keeper.0.abort();
-        match self.client.revoke(self.id).await {
+        match self.client.revoke_drawn(self.id).await {
             // If it is gone, a request was applied whose response was lost.
             Err(error @ Error::UnknownOutcome(_)) => match self.client.keep_alive(self.id).await {
                 Ok(kept) if kept.ttl_ms == 0 => Ok(()),

@@ -19,6 +19,10 @@ use v1::list_request::Sort;
 /// How long to wait after a watch of a lock's own key has failed.
 const RETRY: Duration = Duration::from_millis(100);
 
+/// Holders and waiters look for themselves after so much silence, or after their time to live if that is shorter: the node
+/// of their watch may hang.
+const MAX_SILENCE: Duration = Duration::from_secs(5);
+
 /// A lock, or a leadership: a lock whose key has a value that everybody can read. It is released when this is dropped and
 /// its lease has ended, or at once with [`Self::unlock`].
 ///
@@ -91,12 +95,12 @@ impl Client {
         let (client, its_key, id) = (self.keeper(), key.clone(), lease.id());
         let keep_alives = lease.keep_alives();
         let watching = Keeper(tokio::spawn(async move {
-            let taken = client.wait_until_taken(&its_key, revision, id, ttl).await;
+            let taken = client.wait_until_taken(&its_key, revision, id, ttl.min(MAX_SILENCE)).await;
             keep_alives.abort();
             // A key that may still be there keeps the next one waiting while this holder stops its work.
             if taken.is_ok() {
                 // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
-                tokio::spawn(async move { drop(client.revoke(id).await) });
+                tokio::spawn(async move { drop(client.revoke_drawn(id).await) });
             }
             tell.send_replace(true);
         }));
@@ -266,7 +270,7 @@ impl Lock {
                 ..Default::default()
             });
             // Its node may hang: then this looks for itself.
-            let look_again = Instant::now() + self.ttl;
+            let look_again = Instant::now() + self.ttl.min(MAX_SILENCE);
             loop {
                 let next = tokio::select! {
                     next = timeout_at(look_again, watch.next()) => next,

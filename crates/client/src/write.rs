@@ -24,11 +24,48 @@ pub(super) trait Write: Send {
     fn encoded(&self) -> Bytes;
 
     /// By what the cluster recognizes it when it comes again: its id, and the revision at which it was made.
-    fn mark(&mut self) -> Option<(&mut String, &mut u64)>;
+    fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
+        None
+    }
 
-    /// Whether it may come twice even without such an id: it names a lease, which begins and ends once.
-    fn names_a_lease(&self) -> bool {
+    /// Whether another attempt does no harm even without such an id, however late the first one is applied.
+    fn is_repeatable(&self) -> bool {
         false
+    }
+
+    /// Prepares another attempt.
+    fn renew(&mut self) {}
+}
+
+/// The grant of a lease whose id nobody has chosen. Each attempt draws a new one: an attempt that is applied late must not
+/// bring back a lease that has ended. It makes one that nobody knows, which ends by itself.
+pub(super) struct DrawnGrant(pub(super) v1::GrantRequest);
+
+/// The end of a lease whose id was drawn, and so is never used again.
+pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
+
+impl Write for DrawnGrant {
+    fn encoded(&self) -> Bytes {
+        self.0.encoded()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
+    }
+
+    fn renew(&mut self) {
+        // Positive as a signed number, for clients that know no other.
+        self.0.id = rand::random_range(1..=i64::MAX as u64);
+    }
+}
+
+impl Write for DrawnRevoke {
+    fn encoded(&self) -> Bytes {
+        self.0.encoded()
+    }
+
+    fn is_repeatable(&self) -> bool {
+        true
     }
 }
 
@@ -64,20 +101,12 @@ writes!(
     TxnRequest: TxnResponse
 );
 
-/// Requests without an id, which are sent once unless they name a lease.
+/// Requests without an id, which are sent once.
 macro_rules! writes_once {
-    ($($request:ident: $response:ident, $names_a_lease:literal),+) => {$(
+    ($($request:ident: $response:ident),+) => {$(
         impl Write for v1::$request {
             fn encoded(&self) -> Bytes {
                 self.encode_to_vec().into()
-            }
-
-            fn mark(&mut self) -> Option<(&mut String, &mut u64)> {
-                None
-            }
-
-            fn names_a_lease(&self) -> bool {
-                $names_a_lease
             }
         }
 
@@ -90,10 +119,10 @@ macro_rules! writes_once {
 }
 
 writes_once!(
-    ChangeAuthRequest: ChangeAuthResponse, false,
-    MemberChangeRequest: MemberChangeResponse, false,
-    GrantRequest: GrantResponse, true,
-    RevokeRequest: RevokeResponse, true
+    ChangeAuthRequest: ChangeAuthResponse,
+    MemberChangeRequest: MemberChangeResponse,
+    GrantRequest: GrantResponse,
+    RevokeRequest: RevokeResponse
 );
 
 /// Reads the response to a write. If that is not possible, nobody knows what the node has done.
@@ -124,7 +153,7 @@ impl Client {
 
     async fn send_until_answered(&self, call: Call<Bytes>, message: &mut dyn Write) -> Result<Bytes, Error> {
         let (begun, deadline) = (Instant::now(), self.deadline());
-        let (mut is_repeatable, mut is_marked_here) = (message.names_a_lease(), false);
+        let (mut is_repeatable, mut is_marked_here) = (message.is_repeatable(), false);
         let heard = self.heard.load(Ordering::Relaxed);
         if let Some((id, _)) = message.mark() {
             if id.is_empty() && self.request_ids {
@@ -195,6 +224,7 @@ impl Client {
                     }
                     (self.tell)(&format!("{why}: sending it again"));
                     unknown = Some(Error::UnknownOutcome(why));
+                    message.renew();
                     patience *= 2;
                     self.leave(at);
                     pauses.next().await;

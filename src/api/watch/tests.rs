@@ -232,6 +232,16 @@ async fn progress_is_told_while_nothing_changes_and_the_node_knows_a_leader() {
 }
 
 #[tokio::test]
+async fn a_watch_tells_what_is_there_only_once_a_majority_has_confirmed_it() {
+    let (api, script) = api();
+    let initial = || v1::WatchRequest { initial: true, ..from(0) };
+    script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 5000 });
+    assert_eq!(api.watch(initial()).await.map(drop).unwrap_err().code, Code::Unavailable);
+    script.recover();
+    api.watch(initial()).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_watch_ends_with_its_node() {
     let (api, script) = api();
     let mut watch = api.watch(from(0)).await.unwrap();

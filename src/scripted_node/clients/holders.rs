@@ -133,6 +133,34 @@ async fn a_lease_is_granted_by_the_next_endpoint_if_one_hangs() {
 }
 
 #[tokio::test]
+async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    first
+        .script
+        .fail_with(lograft_node::RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    let client = client(&[first.address.to_string(), second.address.to_string()]);
+    let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
+    let on_its_way = first.script.seen().into_iter().find_map(|(request, _)| match request {
+        lograft_node::ClientRequest::Write(lograft_kv::Command::Grant { lease, .. }) => Some(lease.get()),
+        _ => None,
+    });
+    assert_ne!(on_its_way.expect("it was asked"), granted.id);
+}
+
+#[tokio::test]
+async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attempt() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let client = || client(&[first.address.to_string(), second.address.to_string()]);
+    first
+        .script
+        .fail_with(lograft_node::RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    let granted = client().grant(v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() }).await;
+    assert!(matches!(granted, Err(Error::UnknownOutcome(_))), "{granted:?}");
+    assert!(matches!(client().revoke(7).await, Err(Error::UnknownOutcome(_))));
+    assert_eq!(second.script.seen().len(), 0);
+}
+
+#[tokio::test]
 async fn a_lease_that_nobody_can_keep_alive_is_lost_in_time() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
