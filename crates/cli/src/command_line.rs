@@ -524,17 +524,17 @@ mod tests {
     }
 
     #[test]
-    fn the_readme_tells_each_limit_with_its_default() {
-        let readme = include_str!("../../../README.md");
-        let flags: Vec<&str> = readme.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
+    fn the_guide_tells_each_limit_with_its_default() {
+        let guide = include_str!("../../../docs/GUIDE.md");
+        let flags: Vec<&str> = guide.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
         let told: Vec<(&str, Option<&str>)> =
             flags.iter().map(|row| (row.split('`').next().unwrap_or(row), row.split(" | ").nth(1))).collect();
         let settings = SETTINGS.iter().filter(|setting| ["Limits", "Timing"].contains(&setting.group));
         let settings: Vec<_> = settings.map(|setting| (setting.name, setting.default)).collect();
         for setting in &settings {
-            assert!(told.contains(setting), "the README has no row for {setting:?}: {told:?}");
+            assert!(told.contains(setting), "the guide has no row for {setting:?}: {told:?}");
         }
-        assert_eq!(told.len(), settings.len(), "a row of the README has no setting: {told:?}");
+        assert_eq!(told.len(), settings.len(), "a row of the guide has no setting: {told:?}");
     }
 
     #[test]
