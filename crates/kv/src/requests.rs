@@ -22,7 +22,7 @@ use lograft_types::{LogIndex, Revision, level};
 use serde::{Deserialize, Serialize};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use super::effect::{Effect, Outcome, Versioned};
+use super::effect::{Effect, Outcome};
 use super::json::end_of_once;
 use super::lines::{BorrowedLine, Line};
 use super::ordered_map::{Measured, OrderedMap};
