@@ -542,7 +542,7 @@ impl Raft for NewcomerService {
 /// Judges a new node by these members.
 pub(crate) fn judge(cluster: ClusterId, membership: &Membership, asks: &v1::JoinRequest) -> Verdict {
     let would_found = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
-    let newcomer = lograft_node::Newcomer { name: &asks.name, incarnation: asks.incarnation, would_found };
+    let newcomer = lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, would_found };
     let name = &asks.name;
     match lograft_node::judge(cluster, membership, newcomer) {
         // The harmless advice first: the other one gives up what was written since the backup.

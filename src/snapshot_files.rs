@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::{Database, KEPT_FILES, SnapshotFailure, SnapshotInfo, SnapshotOrder};
+use lograft_node::{KEPT_FILES, SnapshotFailure, SnapshotInfo, SnapshotOrder, StartState};
 use lograft_os::{Os as _, threads};
 use lograft_storage::HostOs;
 use lograft_storage::database::{
@@ -51,7 +51,7 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// If the directory cannot be read, or a newer version of the program wrote a file.
-    pub(crate) fn open(&self, members: &[Member]) -> Result<Database, DatabaseError> {
+    pub(crate) fn open(&self, members: &[Member]) -> Result<StartState, DatabaseError> {
         database::remove_leftovers(&HostOs, &self.dir)?;
         let begun = Instant::now();
         let newest = database::open_newest(&HostOs, &self.dir, self.cluster, |file| {
@@ -64,14 +64,14 @@ impl SnapshotFiles {
             }
             warn!(%error, "a database file cannot be used: taking the one before it, and the log from there on");
         }
-        let Some((file, store)) = found else { return Ok(Database::empty(members)) };
+        let Some((file, store)) = found else { return Ok(StartState::empty(members)) };
         let header = file.header();
         let ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
         info!(index = header.last.index.get(), keys = header.keys, ms, "loaded the database file");
         let mut files = vec![SnapshotInfo::from(&file)];
         files.extend(self.older_than(header.last.index)?);
         files.truncate(KEPT_FILES);
-        Ok(Database { store, membership: header.configuration.clone(), files })
+        Ok(StartState { store, membership: header.configuration.clone(), files })
     }
 
     /// The files before this index whose frame is whole, newest first.

@@ -30,8 +30,8 @@ use tracing::{debug, info};
 use clock::Clock;
 use handle::{DamageReport, ForwardResponder, Permit, StatusRequest};
 use lograft_node::{
-    ClientResponse, ClientToken, Database, Effects, Event, ForwardFailure, ForwardToken, HaltReason, Load,
-    Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, Transfer,
+    ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardToken, HaltReason, Load, Node,
+    NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
 };
 use lograft_raft::ReplyTo;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, Recovered};
@@ -70,7 +70,7 @@ pub struct OpenedDisk {
     /// Where its database files are.
     pub databases: SnapshotFiles,
     /// The state from the newest database file.
-    pub database: Database,
+    pub database: StartState,
     /// What the log held.
     pub recovered: Recovered,
     /// The thread that writes the log.
@@ -315,7 +315,7 @@ impl Actor {
         let now = Instant::now();
         self.measure(&effects, began, now);
         for peer in lost_links {
-            self.outlets.remember(peer, self.node.heard_of(peer));
+            self.outlets.remember(peer, self.node.watermark_of(peer));
         }
         if effects.halt.is_some() {
             return effects.halt;
@@ -447,7 +447,7 @@ impl Actor {
             PeerEvent::Meeting { from, introduction, heard, respond } => {
                 let met = self.node.meet(from, &introduction, &heard);
                 match &met {
-                    Ok(_) => turn.events.push(Event::Handshake { from, introduction, heard }),
+                    Ok(_) => turn.events.push(Event::Handshake { from, introduction, watermark: heard }),
                     Err(Refusal::RunsTwice { .. }) => {
                         turn.events.push(Event::CopyRefused { from, introduction });
                     }
@@ -479,7 +479,7 @@ impl Actor {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
             self.outlets.set(peers);
             for peer in ids {
-                self.outlets.remember(peer, self.node.heard_of(peer));
+                self.outlets.remember(peer, self.node.watermark_of(peer));
             }
         }
         for write in effects.writes {

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::tenants::Pool;
 use lograft_node::limits::Limits;
-use lograft_node::{Forward, ForwardId, Heard, Payloads, PeerMessage};
+use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
 use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -45,7 +45,7 @@ struct Weight {
 #[derive(Debug, Default)]
 struct Queue {
     linked: bool,
-    heard: Heard,
+    heard: DiskWatermark,
     heartbeat: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
@@ -166,12 +166,12 @@ impl Outbox {
     }
 
     /// Keeps what is known of the peer's disk, for the next handshake.
-    pub(crate) fn remember(&self, heard: Heard) {
+    pub(crate) fn remember(&self, heard: DiskWatermark) {
         self.lock().heard = heard;
     }
 
     /// What was known of the peer's disk when the last link to it broke, or its directory became known.
-    pub fn heard(&self) -> Heard {
+    pub fn heard(&self) -> DiskWatermark {
         self.lock().heard
     }
 

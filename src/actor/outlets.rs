@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use lograft_node::limits::Limits;
-use lograft_node::{Forward, Heard, PeerMessage, Transfer};
+use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
 use lograft_types::{Member, NodeId};
 use tokio::sync::{mpsc, watch};
 
@@ -98,7 +98,7 @@ impl Outlets {
     }
 
     /// Keeps what is known of a peer's disk. The next handshake tells the peer.
-    pub(super) fn remember(&self, peer: NodeId, heard: Heard) {
+    pub(super) fn remember(&self, peer: NodeId, heard: DiskWatermark) {
         if let Some(outlet) = self.peers.get(&peer) {
             outlet.outbox.remember(heard);
         }

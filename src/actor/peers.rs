@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
-    Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, Heard, Introduction, PeerRequest,
+    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, Introduction, PeerRequest,
     PeerResult, Refusal,
 };
 use lograft_raft::{ReplyTo, Response};
@@ -45,8 +45,8 @@ pub(crate) enum PeerEvent {
     Meeting {
         from: NodeId,
         introduction: Introduction,
-        heard: Heard,
-        respond: oneshot::Sender<Result<Heard, Refusal>>,
+        heard: DiskWatermark,
+        respond: oneshot::Sender<Result<DiskWatermark, Refusal>>,
     },
     /// Somebody whose certificate is no member's may have been one.
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
@@ -237,10 +237,10 @@ impl PeerHandle {
         &self,
         from: NodeId,
         introduction: Introduction,
-        heard: Heard,
+        heard: DiskWatermark,
     ) -> Result<(), ActorGone> {
         let process = introduction.process();
-        self.send(PeerEvent::Event(Event::Handshake { from, introduction, heard })).await?;
+        self.send(PeerEvent::Event(Event::Handshake { from, introduction, watermark: heard })).await?;
         self.send(PeerEvent::Event(Event::Linked { to: from, process })).await
     }
 
@@ -253,8 +253,8 @@ impl PeerHandle {
         &self,
         from: NodeId,
         introduction: Introduction,
-        heard: Heard,
-    ) -> Result<Result<Heard, Refusal>, ActorGone> {
+        heard: DiskWatermark,
+    ) -> Result<Result<DiskWatermark, Refusal>, ActorGone> {
         let (respond, response) = oneshot::channel();
         self.send(PeerEvent::Meeting { from, introduction, heard, respond }).await?;
         response.await.map_err(|_| ActorGone)

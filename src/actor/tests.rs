@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use lograft_kv::Command;
 use lograft_node::limits::Limits;
 use lograft_node::{
-    AppendRequest, ClientRequest, Consistency, Envelope, Event, Heard, Introduction, PeerRequest,
+    AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, Introduction, PeerRequest,
 };
 use lograft_raft as raft;
 use lograft_raft::RequestVote;
@@ -68,7 +68,7 @@ fn bench_with(
         seed: 7,
     };
     let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let database = Database::empty(&(1..=members).map(member).collect::<Vec<_>>());
+    let database = StartState::empty(&(1..=members).map(member).collect::<Vec<_>>());
     let disk = OpenedDisk { databases, database, recovered, log, reader };
     let (actor, handle, peers, begins) = Actor::new(config, disk, reports, Arc::default());
     Bench { actor, handle, peers, begins, _data: data }
@@ -395,16 +395,16 @@ async fn pitfall_34_the_next_handshake_tells_a_peer_what_was_heard_of_its_disk()
     let mut clock = Clock::new(actor.tick);
     assert_eq!(actor.next_turn(&mut clock).await, None);
     let to_peer = begins.try_recv().expect("the first turn names the peers");
-    assert_eq!((to_peer.peer.id, to_peer.outbox.heard()), (PEER, Heard::default()));
+    assert_eq!((to_peer.peer.id, to_peer.outbox.heard()), (PEER, DiskWatermark::default()));
 
     let introduction = Introduction { name: "n2".to_owned(), incarnation: 22, ..Introduction::default() };
-    peers.handshake(PEER, introduction, Heard::default()).await.unwrap();
+    peers.handshake(PEER, introduction, DiskWatermark::default()).await.unwrap();
     let refused = raft::RequestVoteResponse { term: Term::new(5), granted: false, pre_vote: false };
     let envelope = Envelope { incarnation: 22, ..envelope() };
     peers.response(envelope, raft::Response::RequestVote(refused)).await.unwrap();
     peers.link_lost(PEER).await.unwrap();
     assert_eq!(actor.next_turn(&mut clock).await, None);
-    let heard = Heard { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
+    let heard = DiskWatermark { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
     assert_eq!(to_peer.outbox.heard(), heard);
 }
 

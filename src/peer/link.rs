@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{Envelope, ForwardFailure, ForwardId, Heard, Introduction, Payloads};
+use lograft_node::{DiskWatermark, Envelope, ForwardFailure, ForwardId, Introduction, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_storage::{HostOs, LogReader, ReadError};
 use lograft_types::{Entry, Identity, Member, NodeId};
@@ -84,7 +84,7 @@ struct Linked {
     client: RaftClient<Channel>,
     introduction: Introduction,
     /// What it has heard of this node's disk.
-    heard: Heard,
+    heard: DiskWatermark,
 }
 
 /// Why a link broke.

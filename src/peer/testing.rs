@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{Command, Store};
-use lograft_node::{Envelope, Heard, Introduction, SnapshotInfo, SnapshotOrder};
+use lograft_node::{DiskWatermark, Envelope, Introduction, SnapshotInfo, SnapshotOrder};
 use lograft_storage::HostOs;
 use lograft_storage::database::{DatabaseFile, DatabaseHeader};
 use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Term, level};
@@ -138,7 +138,7 @@ impl Raft for Peer {
         let from = self.says.in_handshake;
         let envelope = Envelope { cluster: IDENTITY.cluster, from, to: IDENTITY.node, incarnation: 12 };
         let introduction = introduction_of_peer(self.url.get().map_or("", String::as_str));
-        Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, Heard::default())))
+        Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, DiskWatermark::default())))
     }
 
     /// It knows only itself and this node.

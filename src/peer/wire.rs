@@ -1,7 +1,7 @@
 //! Conversion between wire and domain for all messages between peers.
 
 use lograft_node::{
-    AppendRequest, Envelope, Heard, InstallRequest, Introduction, PeerRequest, Refusal, SnapshotInfo,
+    AppendRequest, DiskWatermark, Envelope, InstallRequest, Introduction, PeerRequest, Refusal, SnapshotInfo,
 };
 use lograft_raft::{
     AppendEntries, AppendEntriesResponse, AppendResult, InstallSnapshotResponse, RequestVote,
@@ -53,7 +53,7 @@ pub(super) use introduction;
 pub(super) fn handshake_to_wire(
     envelope: Envelope,
     introduction: Introduction,
-    heard: Heard,
+    heard: DiskWatermark,
 ) -> v1::HandshakeRequest {
     let Introduction {
         name,
@@ -86,7 +86,7 @@ pub(super) fn handshake_to_wire(
 pub(super) fn handshake_response_to_wire(
     envelope: Envelope,
     introduction: Introduction,
-    heard: Heard,
+    heard: DiskWatermark,
 ) -> v1::HandshakeResponse {
     let Introduction {
         name,
@@ -115,7 +115,7 @@ pub(super) fn handshake_response_to_wire(
     }
 }
 
-fn heard_to_wire(Heard { incarnation, term, acknowledged }: Heard) -> v1::Heard {
+fn heard_to_wire(DiskWatermark { incarnation, term, acknowledged }: DiskWatermark) -> v1::Heard {
     v1::Heard {
         incarnation,
         term: term.get(),
@@ -125,10 +125,10 @@ fn heard_to_wire(Heard { incarnation, term, acknowledged }: Heard) -> v1::Heard 
 }
 
 /// Older versions do not send it.
-pub(super) fn heard_from_wire(heard: Option<v1::Heard>) -> Heard {
+pub(super) fn heard_from_wire(heard: Option<v1::Heard>) -> DiskWatermark {
     let v1::Heard { incarnation, term, acknowledged_index, acknowledged_term } = heard.unwrap_or_default();
     let acknowledged = entry_id(acknowledged_term, acknowledged_index);
-    Heard { incarnation, term: Term::new(term), acknowledged }
+    DiskWatermark { incarnation, term: Term::new(term), acknowledged }
 }
 
 pub(super) fn append_from_wire(

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use lograft_node::Database;
+use lograft_node::StartState;
 use lograft_storage::database::{self, DatabaseFile, database_path};
 use lograft_storage::{
     Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, Recovered, Standing,
@@ -293,7 +293,7 @@ pub(crate) fn new_incarnation() -> u64 {
 }
 
 /// Adds to an error of the log what to do if the damage cannot be repaired.
-fn damaged(dir: &Path, name: &str, database: &Database, error: LogError) -> StartError {
+fn damaged(dir: &Path, name: &str, database: &StartState, error: LogError) -> StartError {
     let is_damage =
         matches!(error, LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. });
     if !is_damage {
@@ -323,7 +323,7 @@ fn damaged(dir: &Path, name: &str, database: &Database, error: LogError) -> Star
 pub(super) struct Opened {
     pub(super) directory: Directory,
     pub(super) databases: SnapshotFiles,
-    pub(super) database: Database,
+    pub(super) database: StartState,
     pub(super) log: Log<HostOs>,
     pub(super) recovered: Recovered,
 }

@@ -226,7 +226,7 @@ impl Txn {
     }
 
     /// Everything that the transaction may change.
-    fn changes(&self) -> Result<Vec<Change>, ChangedTwice> {
+    fn changes(&self) -> Result<Vec<Mutation>, ChangedTwice> {
         let mut changes = changes_of(&self.success)?;
         changes.extend(changes_of(&self.failure)?);
         Ok(changes)
@@ -234,19 +234,19 @@ impl Txn {
 }
 
 /// A change that an operation may make: what it removes, or the one key that it sets.
-struct Change {
+struct Mutation {
     keys: KeyRange,
     is_removal: bool,
 }
 
 /// The changes of operations that run one after another.
-fn changes_of(operations: &[Op]) -> Result<Vec<Change>, ChangedTwice> {
-    let mut changes: Vec<Change> = Vec::new();
+fn changes_of(operations: &[Op]) -> Result<Vec<Mutation>, ChangedTwice> {
+    let mut changes: Vec<Mutation> = Vec::new();
     for operation in operations {
         let more = match operation {
-            Op::Set { key, .. } => vec![Change { keys: KeyRange::only(key), is_removal: false }],
-            Op::Delete { key, .. } => vec![Change { keys: KeyRange::only(key), is_removal: true }],
-            Op::DeleteRange { range, .. } => vec![Change { keys: range.clone(), is_removal: true }],
+            Op::Set { key, .. } => vec![Mutation { keys: KeyRange::only(key), is_removal: false }],
+            Op::Delete { key, .. } => vec![Mutation { keys: KeyRange::only(key), is_removal: true }],
+            Op::DeleteRange { range, .. } => vec![Mutation { keys: range.clone(), is_removal: true }],
             Op::Get { .. } | Op::List(_) => Vec::new(),
             Op::Txn(txn) => txn.changes()?,
         };

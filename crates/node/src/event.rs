@@ -10,12 +10,12 @@ use lograft_types::{
 };
 
 use super::apply::{AppliedEntry, LongEntry};
-use super::heard::Heard;
 use super::leases::LeaseTime;
 use super::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
 use super::peers::{Introduction, Process};
 use super::request::{ClientRequest, ClientResponse, RequestError};
 use super::snapshots::{SnapshotInfo, SnapshotOrder, Transfer};
+use super::stale_directory::DiskWatermark;
 
 /// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,7 +88,7 @@ pub enum Event {
         /// What it says about itself.
         introduction: Introduction,
         /// What it has heard of this node's disk.
-        heard: Heard,
+        watermark: DiskWatermark,
     },
     /// A request from a client of this node.
     Client {
@@ -385,8 +385,8 @@ pub enum HaltReason {
          was put back from a copy, or its disk has lost writes. It has forgotten votes and entries that others count on: \
          if the newer directory still exists, start that one, and delete this copy; only if it is lost, `lograft member \
          replace {name}` makes room for a new one",
-        heard.term,
-        heard.acknowledged
+        watermark.term,
+        watermark.acknowledged
     )]
     Outdated {
         /// This node.
@@ -394,7 +394,7 @@ pub enum HaltReason {
         /// The name of the node that remembers.
         witness: String,
         /// What it remembers.
-        heard: Heard,
+        watermark: DiskWatermark,
     },
     /// This node founded a cluster by itself, in the place of a member of another one.
     #[error("this node founded a cluster by itself, and its address belongs to another one: {0}")]

@@ -109,7 +109,7 @@ impl Life {
             seed: u64::from(choices.byte()),
         };
         let members: Vec<Member> = (1..=count).map(member).collect();
-        let database = Database::empty(&members);
+        let database = StartState::empty(&members);
         let recovered = Recovered {
             hard_state: HardState::default(),
             log_start: EntryId::ORIGIN,
@@ -318,12 +318,12 @@ impl Life {
         };
         let more = |bits: u8| u64::from(shape & bits == bits);
         let index = LogIndex::new(self.node.commit.get() + more(0b1010_0000));
-        let heard = Heard {
+        let watermark = DiskWatermark {
             incarnation: self.node.incarnation,
             term: Term::new(self.durable_state.term.get() + more(0b1100_0000)),
             acknowledged: EntryId::new(self.node.raft.term_at(index).unwrap_or_default(), index),
         };
-        Event::Handshake { from, introduction, heard }
+        Event::Handshake { from, introduction, watermark }
     }
 
     /// A database file, which may be stale, and may have arrived.

@@ -14,9 +14,9 @@ use tracing::warn;
 
 use super::Node;
 use super::event::Effects;
-use super::heard::Heard;
 use super::peer::{Envelope, PeerRequest, Refusal};
 use super::peers::Introduction;
+use super::stale_directory::DiskWatermark;
 
 impl Node {
     /// Checks that a message is for this node, and from the directory of a member or of a node that may be one.
@@ -62,9 +62,14 @@ impl Node {
     /// If it means another data directory than this one. If the node was removed, or its feature level is too low. If the
     /// member with its id has another data directory, or if another process with the same directory was heard within an
     /// election timeout, or is linked with this node.
-    pub fn meet(&self, from: NodeId, introduction: &Introduction, heard: &Heard) -> Result<Heard, Refusal> {
+    pub fn meet(
+        &self,
+        from: NodeId,
+        introduction: &Introduction,
+        watermark: &DiskWatermark,
+    ) -> Result<DiskWatermark, Refusal> {
         // First: what a directory of another life knows of the node is of no use to it.
-        if heard.incarnation != 0 && heard.incarnation != self.incarnation {
+        if watermark.incarnation != 0 && watermark.incarnation != self.incarnation {
             return Err(Refusal::OtherLife { name: self.name.clone() });
         }
         let committed = self.committed_members();
@@ -80,7 +85,7 @@ impl Node {
         if self.peers.runs_already(from, introduction.process(), since_ms) {
             return Err(Refusal::RunsTwice { name: introduction.name.clone() });
         }
-        Ok(self.heard_of(from))
+        Ok(self.watermark_of(from))
     }
 
     /// At the end of a turn: says whether this node was removed. If so, clients can ask another node for everything but

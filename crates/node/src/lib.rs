@@ -26,13 +26,12 @@ mod forgetting;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 mod handover;
-mod heard;
 mod identity;
 mod install;
+mod join;
 mod leases;
 pub mod limits;
 mod memberships;
-mod newcomer;
 mod operator_log;
 mod orders;
 mod peer;
@@ -40,6 +39,7 @@ mod peers;
 mod pending;
 mod request;
 mod snapshots;
+mod stale_directory;
 mod status;
 mod step;
 
@@ -74,12 +74,11 @@ pub use event::{
     ClientToken, Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse,
     ForwardToken, HaltReason, Load, SnapshotFailure,
 };
-pub use heard::Heard;
 pub use install::{database_writer, load, verify};
+pub use join::{Joiner, Verdict, judge};
 pub use leases::LeaseTime;
 pub use limits::Limits;
 pub use lograft_raft::RoleName;
-pub use newcomer::{Newcomer, Verdict, judge};
 pub use peer::{
     AppendRequest, Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, PeerResult,
     Refusal,
@@ -89,6 +88,7 @@ pub use request::{
     ClientRequest, ClientResponse, Consistency, Header, MemberStatus, RequestError, ResponseBody, Status,
 };
 pub use snapshots::{KEPT_FILES, SnapshotInfo, SnapshotOrder, Transfer, database_lines};
+pub use stale_directory::DiskWatermark;
 
 /// What a node must know about itself.
 #[derive(Clone, Debug)]
@@ -126,7 +126,7 @@ pub struct NodeConfig {
 
 /// The state of a node at its start, from its newest database file.
 #[derive(Debug)]
-pub struct Database {
+pub struct StartState {
     /// The map.
     pub store: Store,
     /// The configuration.
@@ -135,7 +135,7 @@ pub struct Database {
     pub files: Vec<SnapshotInfo>,
 }
 
-impl Database {
+impl StartState {
     /// The state before the first entry, with the members as configured at the first start.
     pub fn empty(members: &[Member]) -> Self {
         Self { store: Store::new(), membership: Membership::first(members), files: Vec::new() }
@@ -245,9 +245,9 @@ impl Node {
     /// committed.
     ///
     /// # Panics
-    /// If the log was not recovered with [`Database::last`].
-    pub fn new(config: NodeConfig, database: Database, recovered: Recovered, report: &LogReport) -> Self {
-        let Database { store, membership, files } = database;
+    /// If the log was not recovered with [`StartState::last`].
+    pub fn new(config: NodeConfig, database: StartState, recovered: Recovered, report: &LogReport) -> Self {
+        let StartState { store, membership, files } = database;
         let memberships = Memberships::new(membership, &recovered.replay);
         let configurations = memberships.configurations();
         let log = LogView::new(recovered.log_start, configurations, recovered.entries.iter().copied());
@@ -370,7 +370,7 @@ impl Node {
         self.replacing.is_none().then_some(&self.store)
     }
 
-    /// The members as of the last entry known to be committed. Newcomers are judged by them.
+    /// The members as of the last entry known to be committed. Joiners are judged by them.
     pub fn committed_members(&self) -> &Membership {
         self.memberships.at(self.commit)
     }
@@ -424,8 +424,8 @@ impl Node {
             // An edge refused a message; it is counted here with all others.
             Event::Refused => self.refused_messages += 1,
             // A node introduces itself.
-            Event::Handshake { from, introduction, heard } => {
-                self.on_handshake(from, introduction, &heard, effects);
+            Event::Handshake { from, introduction, watermark } => {
+                self.on_handshake(from, introduction, &watermark, effects);
             }
             // A request from a client.
             Event::Client { token, request, timeout_ms } => {
@@ -560,7 +560,7 @@ impl Node {
             }
             return;
         }
-        self.hear(&envelope, heard::durable_term(&response));
+        self.hear(&envelope, stale_directory::durable_term(&response));
         // Before the step, in which the core may ask for the next transfer to this peer.
         if let Some((term, installed)) = of_transfer {
             self.transfer_answered(from, term, installed);

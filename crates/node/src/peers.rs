@@ -20,8 +20,8 @@ use lograft_types::{LogIndex, Member, NodeId, mark};
 
 use super::Node;
 use super::event::{Effects, HaltReason};
-use super::heard::Heard;
 use super::peer::Envelope;
+use super::stale_directory::DiskWatermark;
 
 /// The most introductions kept from nodes that are neither members nor the leader.
 ///
@@ -124,7 +124,7 @@ pub(super) struct Peers {
 struct Introduced {
     introduction: Introduction,
     handshake: u64,
-    heard: Heard,
+    watermark: DiskWatermark,
     /// When it last said anything; `None` once a connection with it has broken.
     last_heard_ms: Option<u64>,
 }
@@ -150,25 +150,25 @@ impl Peers {
 
     fn introduce(&mut self, id: NodeId, introduction: Introduction) {
         self.handshakes += 1;
-        let heard = Heard { incarnation: introduction.incarnation, ..Heard::default() };
-        let known = self.introductions.remove(&id).map(|known| (known.heard, known.last_heard_ms));
-        let (heard, last_heard_ms) =
-            known.filter(|known| known.0.incarnation == heard.incarnation).unwrap_or((heard, None));
+        let watermark = DiskWatermark { incarnation: introduction.incarnation, ..DiskWatermark::default() };
+        let known = self.introductions.remove(&id).map(|known| (known.watermark, known.last_heard_ms));
+        let (watermark, last_heard_ms) =
+            known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
-        self.introductions.insert(id, Introduced { introduction, handshake, heard, last_heard_ms });
+        self.introductions.insert(id, Introduced { introduction, handshake, watermark, last_heard_ms });
         self.is_due = true;
     }
 
     /// What was heard of this node's disk.
-    pub(super) fn heard(&self, id: NodeId) -> Heard {
-        self.introductions.get(&id).map(|known| known.heard).unwrap_or_default()
+    pub(super) fn watermark(&self, id: NodeId) -> DiskWatermark {
+        self.introductions.get(&id).map(|known| known.watermark).unwrap_or_default()
     }
 
     /// A node has said something. Returns what was heard of its disk, if it has introduced itself.
-    pub(super) fn hear(&mut self, envelope: &Envelope, now_ms: u64) -> Option<&mut Heard> {
+    pub(super) fn hear(&mut self, envelope: &Envelope, now_ms: u64) -> Option<&mut DiskWatermark> {
         let known = self.introductions.get_mut(&envelope.from)?;
         known.last_heard_ms = Some(now_ms);
-        (known.heard.incarnation == envelope.incarnation).then_some(&mut known.heard)
+        (known.watermark.incarnation == envelope.incarnation).then_some(&mut known.watermark)
     }
 
     /// A connection with this node has broken: its process may have ended.
@@ -189,8 +189,8 @@ impl Peers {
     pub(super) fn runs_already(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
         let known = self.introductions.get(&id).filter(|known| known.last_heard_ms > Some(since_ms));
-        let heard = known.map(|known| known.introduction.process());
-        linked.into_iter().chain(heard).any(|other| process.is_copy_of(other))
+        let watermark = known.map(|known| known.introduction.process());
+        linked.into_iter().chain(watermark).any(|other| process.is_copy_of(other))
     }
 
     /// A process was refused, because it runs with a copy of this member's data directory.
@@ -245,17 +245,17 @@ impl Node {
         &mut self,
         from: NodeId,
         introduction: Introduction,
-        heard: &Heard,
+        watermark: &DiskWatermark,
         effects: &mut Effects,
     ) {
-        if !introduction.is_fit() || !heard.is_plausible() {
+        if !introduction.is_fit() || !watermark.is_plausible() {
             self.refused_messages += 1;
             return;
         }
-        if self.has_forgotten(heard) {
+        if self.has_forgotten(watermark) {
             mark!(DirectoryOutdated);
             let (name, witness) = (self.name.clone(), introduction.name);
-            effects.halt = Some(HaltReason::Outdated { name, witness, heard: *heard });
+            effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
             return;
         }
         self.peers.introduce(from, introduction);
@@ -281,7 +281,7 @@ impl Node {
             return;
         }
         let wanted = self.wanted_peers();
-        let incarnations = wanted.iter().map(|peer| self.heard_of(peer.id).incarnation).collect();
+        let incarnations = wanted.iter().map(|peer| self.watermark_of(peer.id).incarnation).collect();
         let told = Some((wanted, incarnations));
         if self.peers.told != told {
             effects.peers = told.clone().map(|(wanted, _)| wanted);

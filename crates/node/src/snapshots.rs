@@ -103,7 +103,7 @@ pub struct Transfer {
 pub(super) struct Snapshots {
     files: Vec<SnapshotInfo>,
     since: Growth,
-    stage: Stage,
+    stage: FileStage,
     /// Ticks before the next attempt after one that failed.
     pause_ticks: u64,
     /// Clients that wait for a file that covers this index.
@@ -136,7 +136,7 @@ struct Growth {
 }
 
 #[derive(Debug)]
-enum Stage {
+enum FileStage {
     Idle,
     /// The clone is taken, and waits for its turn and for its last entry to be durable.
     Taken {
@@ -156,7 +156,7 @@ impl Snapshots {
         Self {
             files,
             since: Growth::default(),
-            stage: Stage::Idle,
+            stage: FileStage::Idle,
             pause_ticks: 0,
             pending: Vec::new(),
             transfers: BTreeMap::new(),
@@ -190,11 +190,11 @@ impl Snapshots {
     /// What is under way, if anything.
     pub(super) fn unfinished(&self) -> Option<&'static str> {
         match self.stage {
-            Stage::Taken { .. } => Some("a database file to be written"),
-            Stage::Writing { .. } => Some("a database file being written"),
-            Stage::Idle if !self.pending.is_empty() => Some("requests for a database file"),
-            Stage::Idle if !self.transfers.is_empty() => Some("transfers"),
-            Stage::Idle => None,
+            FileStage::Taken { .. } => Some("a database file to be written"),
+            FileStage::Writing { .. } => Some("a database file being written"),
+            FileStage::Idle if !self.pending.is_empty() => Some("requests for a database file"),
+            FileStage::Idle if !self.transfers.is_empty() => Some("transfers"),
+            FileStage::Idle => None,
         }
     }
 
@@ -217,7 +217,7 @@ impl Snapshots {
 
     fn tick(&mut self) {
         self.pause_ticks = self.pause_ticks.saturating_sub(1);
-        if let Stage::Taken { delay_ticks, .. } = &mut self.stage {
+        if let FileStage::Taken { delay_ticks, .. } = &mut self.stage {
             *delay_ticks = delay_ticks.saturating_sub(1);
         }
     }
@@ -237,7 +237,7 @@ impl Snapshots {
         // After many deletes, the files are much larger than the state. Two new ones take their place.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
-        let is_free = matches!(self.stage, Stage::Idle) && self.pause_ticks == 0;
+        let is_free = matches!(self.stage, FileStage::Idle) && self.pause_ticks == 0;
         is_free && (self.lacks_file() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
     }
 }
@@ -329,7 +329,7 @@ impl Node {
         // What is applied from here on counts towards the next file, however long this one takes: replicas take their
         // next clone at the same entry, too.
         let before = std::mem::take(&mut self.snapshots.since);
-        self.snapshots.stage = Stage::Taken { order, delay_ticks, before };
+        self.snapshots.stage = FileStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }
 
@@ -342,7 +342,7 @@ impl Node {
             return;
         }
         self.snapshots.pending.push((token, applied));
-        if let Stage::Taken { delay_ticks, .. } = &mut self.snapshots.stage {
+        if let FileStage::Taken { delay_ticks, .. } = &mut self.snapshots.stage {
             *delay_ticks = 0;
         }
         self.answer_snapshot_requests(effects);
@@ -363,7 +363,7 @@ impl Node {
             }
         }
         let waits = !self.snapshots.pending.is_empty();
-        if waits && matches!(self.snapshots.stage, Stage::Idle) && self.may_take_snapshot() {
+        if waits && matches!(self.snapshots.stage, FileStage::Idle) && self.may_take_snapshot() {
             self.take_snapshot(0);
         }
     }
@@ -394,12 +394,12 @@ impl Node {
     /// At the end of a turn: starts to write the clone whose turn has come, and compacts the log.
     pub(super) fn advance_snapshots(&mut self, effects: &mut Effects) {
         self.take_due_snapshot();
-        if let Stage::Taken { order, delay_ticks: 0, before } = &self.snapshots.stage
+        if let FileStage::Taken { order, delay_ticks: 0, before } = &self.snapshots.stage
             && order.header.last.index <= self.raft.persisted_index()
         {
             let (last, before) = (order.header.last, *before);
-            let taken = std::mem::replace(&mut self.snapshots.stage, Stage::Writing { last, before });
-            if let Stage::Taken { order, .. } = taken {
+            let taken = std::mem::replace(&mut self.snapshots.stage, FileStage::Writing { last, before });
+            if let FileStage::Taken { order, .. } = taken {
                 effects.snapshot = Some(*order);
             }
         }
@@ -421,7 +421,8 @@ impl Node {
         result: Result<SnapshotInfo, SnapshotFailure>,
         effects: &mut Effects,
     ) {
-        let Stage::Writing { last, before } = std::mem::replace(&mut self.snapshots.stage, Stage::Idle)
+        let FileStage::Writing { last, before } =
+            std::mem::replace(&mut self.snapshots.stage, FileStage::Idle)
         else {
             unreachable!("one file is written at a time")
         };
@@ -489,7 +490,7 @@ impl Node {
     fn want_file(&mut self, index: LogIndex) {
         self.snapshots.missing = self.snapshots.missing.max(index);
         if self.snapshots.lacks_file()
-            && let Stage::Taken { delay_ticks, .. } = &mut self.snapshots.stage
+            && let FileStage::Taken { delay_ticks, .. } = &mut self.snapshots.stage
         {
             *delay_ticks = 0;
         }
@@ -640,9 +641,9 @@ impl Node {
         self.keep_files();
         self.snapshots.since = Growth::default();
         match &mut self.snapshots.stage {
-            Stage::Idle => {}
-            Stage::Taken { .. } => self.snapshots.stage = Stage::Idle,
-            Stage::Writing { before, .. } => *before = Growth::default(),
+            FileStage::Idle => {}
+            FileStage::Taken { .. } => self.snapshots.stage = FileStage::Idle,
+            FileStage::Writing { before, .. } => *before = Growth::default(),
         }
         self.answer_snapshot_requests(effects);
     }

@@ -51,11 +51,11 @@ impl Bench {
     }
 
     pub(super) fn recovered(members: &[NodeId], recovered: Recovered, limits: Limits) -> Self {
-        Self::started(Database::empty(&configured(members)), recovered, limits)
+        Self::started(StartState::empty(&configured(members)), recovered, limits)
     }
 
     /// A node with what its disk held, in the cluster of the database file.
-    pub(super) fn started(database: Database, recovered: Recovered, limits: Limits) -> Self {
+    pub(super) fn started(database: StartState, recovered: Recovered, limits: Limits) -> Self {
         let config = NodeConfig {
             identity: Identity { cluster: CLUSTER, node: N1 },
             incarnation: 11,
@@ -325,7 +325,7 @@ fn configured(members: &[NodeId]) -> Vec<Member> {
 /// The handshake of a node with this feature level.
 pub(super) fn handshake(from: NodeId, feature_level: u32) -> Event {
     let introduction = Introduction { feature_level, has_peer_tls: true, ..Introduction::default() };
-    Event::Handshake { from, introduction, heard: Heard::default() }
+    Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
 }
 
 /// What recovery returns for a log with these entries.
@@ -370,7 +370,7 @@ pub(super) fn store_at(index: u64) -> Store {
 /// those up to `committed` were known to be committed.
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
-    let database = Database {
+    let database = StartState {
         store: store_at(newest),
         membership: Membership::first(&configured(members)),
         files: files.iter().map(|index| info(id(*index))).collect(),

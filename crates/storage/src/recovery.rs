@@ -28,7 +28,7 @@ use super::record::{
 use super::segment::{
     FIRST_RECORD, FORMAT_VERSION, HeaderDefect, MAX_SEGMENT_BYTES, SegmentHeader, segment_id, segment_path,
 };
-use super::state::{Change, State};
+use super::state::{LogChange, State};
 use lograft_os::{Os, PAGE_BYTES, ReadFile};
 use lograft_types::{Entry, EntryId, EntryMeta, Identity, LogIndex, mark};
 
@@ -433,8 +433,8 @@ impl Reading {
             return Err("the record does not follow the one before it".to_owned());
         }
         match found.state.take(record)? {
-            Change::None => {}
-            Change::Entry(id, kind) => {
+            LogChange::None => {}
+            LogChange::Entry(id, kind) => {
                 let slot = Slot::new(segment, self.offset, record.payload.len());
                 if id.index <= found.index.log_start() {
                     // It replaces entries of segments that were removed.
@@ -450,7 +450,7 @@ impl Reading {
                     found.replay.push(Entry { id, kind, payload: image.bytes.slice_ref(record.payload) });
                 }
             }
-            Change::Reset(log_start) => {
+            LogChange::Reset(log_start) => {
                 found.index.reset(log_start.index);
                 found.entries.clear();
                 found.replay.clear();

@@ -40,7 +40,7 @@ impl Default for Start {
 
 /// What a record does to the entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum LogChange {
     /// Nothing.
     None,
     /// This entry is at its index now, and nothing after it.
@@ -153,32 +153,32 @@ impl State {
     }
 
     /// Applies a record, or says what it contradicts. The first record of a segment goes to [`Self::begin`].
-    pub(super) fn take(&mut self, record: &Record<'_>) -> Result<Change, String> {
+    pub(super) fn take(&mut self, record: &Record<'_>) -> Result<LogChange, String> {
         match record.kind {
             RecordKind::SegmentStart => Err("a segment start in the middle of a segment".to_owned()),
             RecordKind::HardState => {
                 let state = record::decode_hard_state(record).ok_or("a hard state of the wrong length")?;
                 self.check_hard_state(state)?;
                 self.hard_state = state;
-                Ok(Change::None)
+                Ok(LogChange::None)
             }
             RecordKind::Entry(kind) => {
                 self.check_entry(record.id())?;
                 self.put(record.id());
-                Ok(Change::Entry(record.id(), kind))
+                Ok(LogChange::Entry(record.id(), kind))
             }
             RecordKind::Reset => {
                 self.check_reset(record.id())?;
                 self.reset(record.id());
-                Ok(Change::Reset(record.id()))
+                Ok(LogChange::Reset(record.id()))
             }
             RecordKind::SyncMarker => {
                 let committed =
                     record::decode_committed(record).ok_or("a sync marker of the wrong length")?;
                 self.take_committed(committed)?;
-                Ok(Change::None)
+                Ok(LogChange::None)
             }
-            RecordKind::SegmentEnd => Ok(Change::None),
+            RecordKind::SegmentEnd => Ok(LogChange::None),
         }
     }
 

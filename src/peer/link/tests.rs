@@ -171,7 +171,7 @@ async fn a_link_begins_with_an_introduction_of_both_sides_and_each_message_names
     assert_eq!(envelope, Envelope::between(IDENTITY, testing::INCARNATION, PEER));
     assert_eq!(wire::introduction!(hello), testing::introduction());
     let told = timeout(PATIENCE, bench.lane.recv()).await.expect("in time");
-    let Some(PeerEvent::Event(Event::Handshake { from, introduction, heard: _ })) = told else {
+    let Some(PeerEvent::Event(Event::Handshake { from, introduction, watermark: _ })) = told else {
         panic!("{told:?}")
     };
     assert_eq!((from, introduction), (PEER, testing::introduction_of_peer(&bench.peer.url)));
@@ -468,7 +468,7 @@ async fn another_node_at_the_address_of_a_peer_gets_no_link() {
 #[tokio::test]
 async fn a_directory_of_another_life_of_the_cluster_gets_no_link() {
     let mut bench = Bench::new().await;
-    bench.outbox.remember(Heard { incarnation: 99, ..Heard::default() });
+    bench.outbox.remember(DiskWatermark { incarnation: 99, ..DiskWatermark::default() });
     let told = bench.told().await;
     assert!(matches!(told, Event::Refused), "{told:?}");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lograft_kv::Signer;
 use lograft_node::limits::Limits;
-use lograft_node::{Heard, PeerRequest};
+use lograft_node::{DiskWatermark, PeerRequest};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
 use lograft_types::{Identity, LogIndex, NodeId, Term};
 use tokio::sync::{mpsc, watch};
@@ -130,7 +130,7 @@ async fn both_sides_of_a_handshake_say_who_they_are_and_responses_name_the_incar
         run_id: 14,
         has_peer_tls: true,
     };
-    let heard = |term| Heard { incarnation: 12, term: Term::new(term), ..Heard::default() };
+    let heard = |term| DiskWatermark { incarnation: 12, term: Term::new(term), ..DiskWatermark::default() };
     let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
     let hello = wire::handshake_to_wire(envelope, said.clone(), heard(3));
     let mut again = client.clone();

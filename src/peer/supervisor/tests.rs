@@ -4,7 +4,8 @@ use bytes::Bytes;
 use lograft_kv::Command;
 use lograft_node::limits::Limits;
 use lograft_node::{
-    AppendRequest, ClientRequest, ClientResponse, Database, Heard, NodeConfig, PeerRequest, RequestError,
+    AppendRequest, ClientRequest, ClientResponse, DiskWatermark, NodeConfig, PeerRequest, RequestError,
+    StartState,
 };
 use lograft_raft as raft;
 use lograft_storage::{Log, LogOptions, LogReport, LogThread};
@@ -75,7 +76,7 @@ impl Bench {
             seed: 7,
         };
         let databases = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-        let database = Database::empty(&[
+        let database = StartState::empty(&[
             member(IDENTITY.node, Vec::new()),
             member(N2, vec![n2.url.clone()]),
             member(N3, Vec::new()),
@@ -105,7 +106,7 @@ impl Bench {
             peer_urls: vec![at.url.clone()],
             ..Introduction::default()
         };
-        self.peers.handshake(from, introduction, Heard::default()).await.unwrap();
+        self.peers.handshake(from, introduction, DiskWatermark::default()).await.unwrap();
     }
 
     /// A leader's heartbeat arrives.

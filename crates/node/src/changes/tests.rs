@@ -608,7 +608,7 @@ fn the_first_address_that_needs_tls_waits_until_all_members_have_said_that_they_
     let mut bench = leading();
     bench.node.has_peer_tls = true;
     let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N3, introduction: without, heard: Heard::default() }]);
+    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
     let error = bench.error(token).expect("an error").to_string();
     assert!(error.contains("n3 has not said yet that it has certificates"), "{error}");
@@ -619,7 +619,7 @@ fn the_first_address_that_needs_tls_waits_until_all_members_have_said_that_they_
     assert!(changed(&bench, token).is_some());
     // Whoever uses one may move.
     let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N3, introduction: without, heard: Heard::default() }]);
+    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:9")]));
     assert_eq!(bench.error(token), None);
 }

@@ -69,16 +69,16 @@ fn who_means_a_directory_of_another_life_is_not_told_what_this_one_knows() {
     let members = of_three().node.members()[..2].to_vec();
     let bench = with(&Membership { index: LogIndex::new(2), ..Membership::first(&members) }, 2);
     let meet = |meant| {
-        let heard = Heard { incarnation: meant, ..Heard::default() };
-        bench.node.meet(N3, &Introduction::default(), &heard).unwrap_err()
+        let watermark = DiskWatermark { incarnation: meant, ..DiskWatermark::default() };
+        bench.node.meet(N3, &Introduction::default(), &watermark).unwrap_err()
     };
     let own = bench.node.incarnation;
     for meant in [0, own] {
         assert!(matches!(meet(meant), Refusal::Removed { .. }), "{meant}");
     }
     assert_eq!(meet(own + 1), Refusal::OtherLife { name: "n1".to_owned() });
-    assert_eq!(with(&pinned(), 1).node.heard_of(N2).incarnation, 0, "the pin may go again");
-    assert_eq!(with(&pinned(), 2).node.heard_of(N2).incarnation, 22);
+    assert_eq!(with(&pinned(), 1).node.watermark_of(N2).incarnation, 0, "the pin may go again");
+    assert_eq!(with(&pinned(), 2).node.watermark_of(N2).incarnation, 22);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
     let joins_later = |from, added_index| Event::Handshake {
         from,
         introduction: Introduction { added_index: LogIndex::new(added_index), ..Introduction::default() },
-        heard: Heard::default(),
+        watermark: DiskWatermark::default(),
     };
     // n2 is the sender, so that n3 is not the leader.
     let mut bench = of_three();

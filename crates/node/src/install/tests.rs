@@ -16,7 +16,7 @@ use crate::testing::*;
 use crate::*;
 
 fn membership() -> Membership {
-    Database::empty(&[N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() }))
+    StartState::empty(&[N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() }))
         .membership
 }
 

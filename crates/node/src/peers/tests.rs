@@ -15,7 +15,7 @@ fn says_where(from: NodeId, url: &str) -> Event {
         peer_urls: vec![url.to_owned()],
         ..Introduction::default()
     };
-    Event::Handshake { from, introduction, heard: Heard::default() }
+    Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
 }
 
 /// The heartbeat of a leader.
@@ -173,7 +173,7 @@ fn an_introduction_that_is_too_large_or_odd_is_refused_and_counted() {
     }
     let introduction =
         Introduction { client_urls: vec![String::new(); MAX_INTRODUCTION_BYTES], ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N2, introduction, heard: Heard::default() }]);
+    bench.turn([Event::Handshake { from: N2, introduction, watermark: DiskWatermark::default() }]);
     assert_eq!(refused(&bench), 3);
     bench.turn([says_where(N2, &"u".repeat(MAX_INTRODUCTION_BYTES / 2))]);
     assert_eq!(refused(&bench), 3);
@@ -185,7 +185,7 @@ fn the_status_has_the_client_urls_of_members_only() {
     for from in [N2, N4] {
         let introduction =
             Introduction { client_urls: vec![format!("http://{from}")], ..Introduction::default() };
-        bench.turn([Event::Handshake { from, introduction, heard: Heard::default() }]);
+        bench.turn([Event::Handshake { from, introduction, watermark: DiskWatermark::default() }]);
     }
     let members = bench.node.status().members;
     let urls: Vec<_> = members.iter().map(|member| (member.id, member.client_urls.clone())).collect();

@@ -462,7 +462,7 @@ fn beside_an_old_member(size_bytes: u32) -> Bench {
     recovered.committed = LogIndex::new(20);
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
-    let database = Database { store: store_at(20), membership: Membership::first(&members), files };
+    let database = StartState { store: store_at(20), membership: Membership::first(&members), files };
     let mut bench = Bench::started(database, recovered, Limits::default());
     bench.turn([handshake(N3, 1)]);
     bench

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lograft_mem_os::MemOs;
-use lograft_node::{Database, SnapshotInfo, SnapshotOrder};
+use lograft_node::{SnapshotInfo, SnapshotOrder, StartState};
 use lograft_storage::database::{
     self, DatabaseError, DatabaseFile, DatabaseReceiver, DatabaseWriter, Progress, ReceiveError, SnapshotId,
 };
@@ -40,14 +40,14 @@ impl Files {
 impl Disk {
     /// Opens everything on a disk as a start does: the newest valid database file, and the log. Also returns what is
     /// wrong with newer files.
-    pub(super) fn open_all(&self, os: &MemOs) -> Result<(Database, Opened, Vec<DatabaseError>), String> {
+    pub(super) fn open_all(&self, os: &MemOs) -> Result<(StartState, Opened, Vec<DatabaseError>), String> {
         let dir = Path::new(DIR);
         let text = |error: DatabaseError| error.to_string();
         database::remove_leftovers(os, dir).map_err(text)?;
         let load = |file: &DatabaseFile<MemOs>| lograft_node::load(file, 1);
         let newest = database::open_newest(os, dir, self.identity.cluster, load).map_err(text)?;
         let mut state = match newest.found {
-            None => Database::empty(&self.members),
+            None => StartState::empty(&self.members),
             Some((file, store)) => {
                 let older = database::list(os, dir).map_err(text)?.into_iter();
                 let older = older.filter(|index| *index < file.id().index);
@@ -55,7 +55,7 @@ impl Disk {
                 let files = std::iter::once(SnapshotInfo::from(&file));
                 let files = files.chain(older.map(|file| SnapshotInfo::from(&file)));
                 let files = files.take(lograft_node::KEPT_FILES).collect();
-                Database { store, membership: file.header().configuration.clone(), files }
+                StartState { store, membership: file.header().configuration.clone(), files }
             }
         };
         let opened = Log::open(os.clone(), dir, self.identity, self.options, state.last());
@@ -71,7 +71,7 @@ impl Disk {
     /// Checks the database file that a start has found against those whose names were durable.
     pub(super) fn judge_database(
         &self,
-        state: &Database,
+        state: &StartState,
         refused: &[DatabaseError],
     ) -> Result<(), Violation> {
         ensure!(refused.is_empty(), "an honest disk has a database file that is refused: {refused:?}");

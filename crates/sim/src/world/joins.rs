@@ -3,7 +3,7 @@
 //! No new directory founds a cluster here. The first members have done so before the run begins.
 
 use lograft_node::{
-    ClientRequest, ClientResponse, ClientToken, Newcomer, RequestError, ResponseBody, Verdict, judge,
+    ClientRequest, ClientResponse, ClientToken, Joiner, RequestError, ResponseBody, Verdict, judge,
 };
 use lograft_types::{Identity, LogIndex, Member, MemberChange, Membership, NodeId, level};
 
@@ -59,7 +59,7 @@ impl World<'_> {
         };
         let (name, cluster) = (self.machines[at].name.clone(), self.machines[at].identity.cluster);
         let committed = node.committed_members().clone();
-        let verdict = judge(cluster, &committed, Newcomer { name: &name, incarnation, would_found: None });
+        let verdict = judge(cluster, &committed, Joiner { name: &name, incarnation, would_found: None });
         self.note(|| format!("n{} asks n{} to join: {verdict:?}", at + 1, asked + 1));
         match verdict {
             Verdict::Known => self.let_in(at, incarnation, committed),

@@ -133,7 +133,7 @@ impl World<'_> {
             return Ok(());
         };
         let (this, introduction) = (self.id(at), self.machines[at].introduction());
-        let heard = self.machines[at].node.as_ref().map(|node| node.heard_of(to)).unwrap_or_default();
+        let heard = self.machines[at].node.as_ref().map(|node| node.watermark_of(to)).unwrap_or_default();
         match node.meet(this, &introduction, &heard) {
             Ok(of_this) => {
                 if let Some(link) = self.machines[at].links.get_mut(&to) {
@@ -141,8 +141,8 @@ impl World<'_> {
                 }
                 let theirs = self.machines[far].introduction();
                 let process = theirs.process();
-                self.notice(far, Event::Handshake { from: this, introduction, heard });
-                self.notice(at, Event::Handshake { from: to, introduction: theirs, heard: of_this });
+                self.notice(far, Event::Handshake { from: this, introduction, watermark: heard });
+                self.notice(at, Event::Handshake { from: to, introduction: theirs, watermark: of_this });
                 self.notice(at, Event::Linked { to, process });
                 return Ok(());
             }

@@ -25,11 +25,11 @@ pub(super) struct ReadBack<O: Os> {
     id: SnapshotId,
     size_bytes: u64,
     check: CheckLines<O>,
-    stage: Stage<O>,
+    stage: ReadBackStage<O>,
 }
 
 #[derive(Debug)]
-enum Stage<O: Os> {
+enum ReadBackStage<O: Os> {
     Open,
     Block { file: DatabaseFile<O>, next: usize },
     Ended,
@@ -59,7 +59,7 @@ impl<O: Os> ReadBack<O> {
         size_bytes: u64,
         check: CheckLines<O>,
     ) -> Self {
-        Self { os, path, id, size_bytes, check, stage: Stage::Open }
+        Self { os, path, id, size_bytes, check, stage: ReadBackStage::Open }
     }
 
     /// Does the next step.
@@ -67,8 +67,8 @@ impl<O: Os> ReadBack<O> {
     /// # Errors
     /// If the disk fails, or does not hold what it must.
     pub(super) fn step(&mut self) -> Result<ReadBackProgress<O>, DatabaseError> {
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Open => {
+        match std::mem::replace(&mut self.stage, ReadBackStage::Ended) {
+            ReadBackStage::Open => {
                 let io = |action| DatabaseError::io(action, &self.path);
                 let cached = self.os.open(&self.path).map_err(io("open"))?;
                 cached.sync_and_drop_cache().map_err(io("sync"))?;
@@ -76,21 +76,21 @@ impl<O: Os> ReadBack<O> {
                 if (file.id(), file.size_bytes()) != (self.id, self.size_bytes) {
                     return Err(file.damaged("it is another file than it must be"));
                 }
-                self.stage = Stage::Block { file, next: 0 };
+                self.stage = ReadBackStage::Block { file, next: 0 };
                 Ok(ReadBackProgress::More(0))
             }
-            Stage::Block { file, next } if next == file.blocks() => {
+            ReadBackStage::Block { file, next } if next == file.blocks() => {
                 (self.check)(&file, None)?;
                 Ok(ReadBackProgress::Whole(file))
             }
-            Stage::Block { file, next } => {
+            ReadBackStage::Block { file, next } => {
                 let block = file.read_block(next)?;
                 let bytes = block.lines.len() as u64;
                 (self.check)(&file, Some(block))?;
-                self.stage = Stage::Block { file, next: next + 1 };
+                self.stage = ReadBackStage::Block { file, next: next + 1 };
                 Ok(ReadBackProgress::More(bytes))
             }
-            Stage::Ended => unreachable!("nothing is read back after the end or a failure"),
+            ReadBackStage::Ended => unreachable!("nothing is read back after the end or a failure"),
         }
     }
 }

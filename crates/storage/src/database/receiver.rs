@@ -25,11 +25,11 @@ pub struct DatabaseReceiver<O: Os> {
     size_bytes: u64,
     next_offset: u64,
     unsynced_bytes: u64,
-    stage: Stage<O>,
+    stage: ReceiverStage<O>,
 }
 
 #[derive(Debug)]
-enum Stage<O: Os> {
+enum ReceiverStage<O: Os> {
     Receive(O::Output),
     ReadBack(ReadBack<O>),
     /// The file was handed out, or something has failed.
@@ -58,7 +58,7 @@ impl<O: Os> DatabaseReceiver<O> {
             size_bytes,
             next_offset: 0,
             unsynced_bytes: 0,
-            stage: Stage::Receive(output),
+            stage: ReceiverStage::Receive(output),
         })
     }
 
@@ -104,7 +104,8 @@ impl<O: Os> DatabaseReceiver<O> {
         if offset < next_offset {
             return Ok(next_offset);
         }
-        let Stage::Receive(mut output) = std::mem::replace(&mut self.stage, Stage::Ended) else {
+        let ReceiverStage::Receive(mut output) = std::mem::replace(&mut self.stage, ReceiverStage::Ended)
+        else {
             panic!("a receiver that is complete or has failed takes no chunks");
         };
         output.append(bytes).map_err(DatabaseError::io("write", &self.temporary))?;
@@ -113,7 +114,7 @@ impl<O: Os> DatabaseReceiver<O> {
             output.sync().map_err(DatabaseError::io("sync", &self.temporary))?;
             self.unsynced_bytes = 0;
         }
-        self.stage = Stage::Receive(output);
+        self.stage = ReceiverStage::Receive(output);
         self.next_offset += length;
         Ok(self.next_offset)
     }
@@ -128,24 +129,24 @@ impl<O: Os> DatabaseReceiver<O> {
     /// If bytes are missing, and after it was done or has failed.
     pub fn step(&mut self) -> Result<Progress<O>, DatabaseError> {
         assert!(self.is_complete(), "all bytes are here");
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Receive(mut output) => {
+        match std::mem::replace(&mut self.stage, ReceiverStage::Ended) {
+            ReceiverStage::Receive(mut output) => {
                 output.sync().map_err(DatabaseError::io("sync", &self.temporary))?;
                 // The caller checks the lines, before it installs the file.
                 let check: CheckLines<O> = Box::new(|_, _| Ok(()));
                 let read_back =
                     ReadBack::new(self.os.clone(), self.temporary.clone(), self.id, self.size_bytes, check);
-                self.stage = Stage::ReadBack(read_back);
+                self.stage = ReceiverStage::ReadBack(read_back);
                 Ok(Progress::More { bytes: 0 })
             }
-            Stage::ReadBack(mut read_back) => match read_back.step()? {
+            ReceiverStage::ReadBack(mut read_back) => match read_back.step()? {
                 ReadBackProgress::More(bytes) => {
-                    self.stage = Stage::ReadBack(read_back);
+                    self.stage = ReceiverStage::ReadBack(read_back);
                     Ok(Progress::More { bytes })
                 }
                 ReadBackProgress::Whole(file) => Ok(Progress::Done(file)),
             },
-            Stage::Ended => panic!("a receiver that is done or has failed is not driven on"),
+            ReceiverStage::Ended => panic!("a receiver that is done or has failed is not driven on"),
         }
     }
 

@@ -29,11 +29,11 @@ pub struct DatabaseWriter<O: Os> {
     contents: DatabaseStream,
     check: Option<CheckLines<O>>,
     unsynced_bytes: u64,
-    stage: Stage<O>,
+    stage: WriterStage<O>,
 }
 
 #[derive(Debug)]
-enum Stage<O: Os> {
+enum WriterStage<O: Os> {
     Create,
     Write(O::Output),
     /// All bytes are written.
@@ -97,7 +97,7 @@ impl<O: Os> DatabaseWriter<O> {
             contents,
             check: Some(check),
             unsynced_bytes: 0,
-            stage: Stage::Create,
+            stage: WriterStage::Create,
         }
     }
 
@@ -108,7 +108,7 @@ impl<O: Os> DatabaseWriter<O> {
 
     /// Whether all bytes are written, and the next step reads some of them back.
     pub const fn is_reading_back(&self) -> bool {
-        matches!(self.stage, Stage::ReadBack(_))
+        matches!(self.stage, WriterStage::ReadBack(_))
     }
 
     /// Does the next step: writes about 64 KiB, syncs, reads a block back, renames, or syncs the directory.
@@ -122,46 +122,46 @@ impl<O: Os> DatabaseWriter<O> {
     pub fn step(&mut self) -> Result<Progress<O>, DatabaseError> {
         let io = |action| DatabaseError::io(action, &self.temporary);
         let more = |bytes| Ok(Progress::More { bytes });
-        match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Create => {
-                self.stage = Stage::Write(self.os.create(&self.temporary).map_err(io("create"))?);
+        match std::mem::replace(&mut self.stage, WriterStage::Ended) {
+            WriterStage::Create => {
+                self.stage = WriterStage::Write(self.os.create(&self.temporary).map_err(io("create"))?);
                 more(0)
             }
-            Stage::Write(mut output) if self.unsynced_bytes >= SYNC_BYTES => {
+            WriterStage::Write(mut output) if self.unsynced_bytes >= SYNC_BYTES => {
                 output.sync().map_err(io("sync"))?;
-                self.stage = Stage::Write(output);
+                self.stage = WriterStage::Write(output);
                 self.unsynced_bytes = 0;
                 more(0)
             }
-            Stage::Write(output) => self.write(output),
-            Stage::Sync(mut output, id) => {
+            WriterStage::Write(output) => self.write(output),
+            WriterStage::Sync(mut output, id) => {
                 output.sync().map_err(io("sync"))?;
                 let size_bytes = self.contents.bytes();
                 let check = self.check.take().expect("a file is read back once");
                 let read_back = ReadBack::new(self.os.clone(), self.temporary.clone(), id, size_bytes, check);
-                self.stage = Stage::ReadBack(read_back);
+                self.stage = WriterStage::ReadBack(read_back);
                 more(0)
             }
-            Stage::ReadBack(mut read_back) => match read_back.step()? {
+            WriterStage::ReadBack(mut read_back) => match read_back.step()? {
                 ReadBackProgress::More(bytes) => {
-                    self.stage = Stage::ReadBack(read_back);
+                    self.stage = WriterStage::ReadBack(read_back);
                     more(bytes)
                 }
                 ReadBackProgress::Whole(file) => {
-                    self.stage = Stage::Rename(file);
+                    self.stage = WriterStage::Rename(file);
                     more(0)
                 }
             },
-            Stage::Rename(file) => {
+            WriterStage::Rename(file) => {
                 self.os.rename(&self.temporary, &self.path).map_err(io("rename"))?;
-                self.stage = Stage::SyncName(file.at(self.path.clone()));
+                self.stage = WriterStage::SyncName(file.at(self.path.clone()));
                 more(0)
             }
-            Stage::SyncName(file) => {
+            WriterStage::SyncName(file) => {
                 self.os.sync_dir(&self.dir).map_err(DatabaseError::io("sync", &self.dir))?;
                 Ok(Progress::Done(file))
             }
-            Stage::Ended => panic!("a writer that is done or has failed is not driven on"),
+            WriterStage::Ended => panic!("a writer that is done or has failed is not driven on"),
         }
     }
 
@@ -172,8 +172,8 @@ impl<O: Os> DatabaseWriter<O> {
         output.append(&bytes).map_err(DatabaseError::io("write", &self.temporary))?;
         self.unsynced_bytes += bytes.len() as u64;
         self.stage = match id {
-            None => Stage::Write(output),
-            Some(id) => Stage::Sync(output, id),
+            None => WriterStage::Write(output),
+            Some(id) => WriterStage::Sync(output, id),
         };
         Ok(Progress::More { bytes: bytes.len() as u64 })
     }

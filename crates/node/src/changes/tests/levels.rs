@@ -79,8 +79,8 @@ fn the_feature_level_rises_when_every_member_has_announced_more_and_the_others_a
         let incarnation = last.member(N3).expect("a member").incarnation;
         Introduction { feature_level, incarnation, ..Introduction::default() }
     };
-    assert!(bench.node.meet(N3, &says(level::CURRENT), &Heard::default()).is_ok());
-    let refused = bench.node.meet(N3, &says(level::CURRENT - 1), &Heard::default());
+    assert!(bench.node.meet(N3, &says(level::CURRENT), &DiskWatermark::default()).is_ok());
+    let refused = bench.node.meet(N3, &says(level::CURRENT - 1), &DiskWatermark::default());
     assert!(matches!(refused, Err(Refusal::TooOld { .. })), "{refused:?}");
 }
 

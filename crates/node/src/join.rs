@@ -8,7 +8,7 @@ use lograft_types::{ClusterId, LogIndex, Membership};
 
 /// What a new data directory says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Newcomer<'a> {
+pub struct Joiner<'a> {
     /// The name that its node was given.
     pub name: &'a str,
     /// The incarnation of the directory; never 0.
@@ -31,8 +31,8 @@ pub enum Verdict {
 }
 
 /// Judges a new node by these members.
-pub fn judge(cluster: ClusterId, members: &Membership, newcomer: Newcomer<'_>) -> Verdict {
-    let Newcomer { name, incarnation, would_found } = newcomer;
+pub fn judge(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> Verdict {
+    let Joiner { name, incarnation, would_found } = joiner;
     // If two members have the same name, the earlier one is being removed.
     let named = members.members.iter().filter(|member| member.name == name);
     let Some(member) = named.max_by_key(|member| member.added_index) else {
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn a_new_directory_is_let_in_once_it_is_awaited_and_never_in_place_of_another() {
         let judged = |index, pinned, name, would_found| {
-            judge(CLUSTER, &membership(index, pinned), Newcomer { name, incarnation: 5, would_found })
+            judge(CLUSTER, &membership(index, pinned), Joiner { name, incarnation: 5, would_found })
         };
         assert_eq!(judged(0, 0, "n1", Some(CLUSTER)), Verdict::MayFound);
         assert_eq!(judged(0, 5, "n1", Some(CLUSTER)), Verdict::MayFound);
@@ -113,8 +113,8 @@ mod tests {
             let mut members = Membership::first(&(1..=voters).map(member).collect::<Vec<_>>());
             members.index = LogIndex::new(3);
             members.members[0].incarnation = 6;
-            let newcomer = Newcomer { name: "n1", incarnation: 5, would_found: None };
-            let Verdict::Refused(why) = judge(CLUSTER, &members, newcomer) else { panic!() };
+            let joiner = Joiner { name: "n1", incarnation: 5, would_found: None };
+            let Verdict::Refused(why) = judge(CLUSTER, &members, joiner) else { panic!() };
             assert_eq!(why.contains("member replace"), is_replaceable, "{voters}: {why}");
             assert!(why.contains("put that directory back"), "{why}");
         }

@@ -15,7 +15,7 @@ use super::peer::{Envelope, PeerRequest};
 
 /// What one node has heard of another one's disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Heard {
+pub struct DiskWatermark {
     /// The incarnation of the data directory; 0: it is not known.
     pub incarnation: u64,
     /// The highest term in which the node has spoken.
@@ -24,7 +24,7 @@ pub struct Heard {
     pub acknowledged: EntryId,
 }
 
-impl Heard {
+impl DiskWatermark {
     /// Whether a cluster can have reached these numbers.
     pub(super) fn is_plausible(&self) -> bool {
         let EntryId { term, index } = self.acknowledged;
@@ -57,21 +57,21 @@ pub(super) fn durable_term(response: &Response) -> Option<Term> {
 impl Node {
     /// What this node has heard of another one's disk since it started. If it was nothing, the incarnation is that of the
     /// committed configuration, so that each side of a link knows which directory the other one means.
-    pub fn heard_of(&self, node: NodeId) -> Heard {
-        let heard = self.peers.heard(node);
+    pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
+        let watermark = self.peers.watermark(node);
         let pinned = self.committed_members().member(node).map_or(0, |member| member.incarnation);
-        if pinned == 0 || pinned == heard.incarnation {
-            heard
+        if pinned == 0 || pinned == watermark.incarnation {
+            watermark
         } else {
-            Heard { incarnation: pinned, ..Heard::default() }
+            DiskWatermark { incarnation: pinned, ..DiskWatermark::default() }
         }
     }
 
     /// Remembers what a message says about the sender's disk. The message has passed all checks.
     pub(super) fn hear(&mut self, envelope: &Envelope, durable_term: Option<Term>) {
         let now_ms = self.pending.now_ms();
-        if let Some(heard) = self.peers.hear(envelope, now_ms) {
-            heard.term = heard.term.max(durable_term.unwrap_or_default());
+        if let Some(watermark) = self.peers.hear(envelope, now_ms) {
+            watermark.term = watermark.term.max(durable_term.unwrap_or_default());
         }
     }
 
@@ -81,17 +81,17 @@ impl Node {
         let Some((match_index, _)) = self.raft.progress(envelope.from) else { return };
         let index = match_index.min(self.commit);
         let now_ms = self.pending.now_ms();
-        if let Some(heard) = self.peers.hear(envelope, now_ms)
-            && index > heard.acknowledged.index
+        if let Some(watermark) = self.peers.hear(envelope, now_ms)
+            && index > watermark.acknowledged.index
             && let Ok(term) = self.raft.term_at(index)
         {
-            heard.acknowledged = EntryId::new(term, index);
+            watermark.acknowledged = EntryId::new(term, index);
         }
     }
 
     /// Whether this node's disk lacks something that another node has heard of it.
-    pub(super) fn has_forgotten(&self, heard: &Heard) -> bool {
-        let Heard { incarnation, term, acknowledged } = *heard;
+    pub(super) fn has_forgotten(&self, watermark: &DiskWatermark) -> bool {
+        let DiskWatermark { incarnation, term, acknowledged } = *watermark;
         let holds = match self.raft.term_at(acknowledged.index) {
             Ok(term) => term == acknowledged.term,
             Err(NoTerm::Compacted) => true,
@@ -113,18 +113,18 @@ mod tests {
     fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_acknowledged() {
         let mut bench = of_three();
         bench.turn([handshake(N2, level::MEMBERSHIP)]);
-        assert_eq!(bench.node.heard_of(N2), Heard::default());
+        assert_eq!(bench.node.watermark_of(N2), DiskWatermark::default());
         bench.elect();
         bench.ask(set("k", "v"));
         let last = bench.node.raft().last();
-        assert!(bench.node.heard_of(N2).acknowledged < last, "it is not acknowledged yet");
+        assert!(bench.node.watermark_of(N2).acknowledged < last, "it is not acknowledged yet");
         bench.persist();
         bench.acknowledge(N2);
-        let heard = Heard { incarnation: 0, term: last.term, acknowledged: last };
-        assert_eq!(bench.node.heard_of(N2), heard);
+        let watermark = DiskWatermark { incarnation: 0, term: last.term, acknowledged: last };
+        assert_eq!(bench.node.watermark_of(N2), watermark);
         bench.turn([Event::LinkLost { to: N2 }]);
-        assert_eq!(bench.node.heard_of(N2), heard, "the next handshake tells it");
-        assert_eq!(bench.node.heard_of(N3), Heard::default(), "n3 has not introduced itself");
+        assert_eq!(bench.node.watermark_of(N2), watermark, "the next handshake tells it");
+        assert_eq!(bench.node.watermark_of(N3), DiskWatermark::default(), "n3 has not introduced itself");
     }
 
     #[test]
@@ -141,35 +141,37 @@ mod tests {
             },
         };
         bench.peer(N2, vote(7, true));
-        assert_eq!(bench.node.heard_of(N2).term, Term::ZERO);
+        assert_eq!(bench.node.watermark_of(N2).term, Term::ZERO);
         bench.peer(N2, vote(6, false));
-        assert_eq!(bench.node.heard_of(N2).term, Term::new(6));
+        assert_eq!(bench.node.watermark_of(N2).term, Term::new(6));
     }
 
     #[test]
     fn a_node_stops_when_a_peer_has_heard_more_than_its_disk_holds() {
-        let heard = |incarnation, term, acknowledged| Heard {
+        let watermark = |incarnation, term, acknowledged| DiskWatermark {
             incarnation,
             term: Term::new(term),
             acknowledged: EntryId::new(Term::new(1), LogIndex::new(acknowledged)),
         };
-        let other_entry =
-            Heard { acknowledged: EntryId::new(Term::new(2), LogIndex::new(3)), ..heard(11, 2, 0) };
-        for (heard, is_outdated) in [
-            (Heard::default(), false),
-            (heard(11, 2, 3), false),
-            (heard(11, 3, 3), true),
-            (heard(11, 2, 4), true),
+        let other_entry = DiskWatermark {
+            acknowledged: EntryId::new(Term::new(2), LogIndex::new(3)),
+            ..watermark(11, 2, 0)
+        };
+        for (watermark, is_outdated) in [
+            (DiskWatermark::default(), false),
+            (watermark(11, 2, 3), false),
+            (watermark(11, 3, 3), true),
+            (watermark(11, 2, 4), true),
             (other_entry, true),
             // That was another directory.
-            (heard(12, 3, 4), false),
+            (watermark(12, 3, 4), false),
         ] {
             let entries: Vec<_> = (1..=3).map(nth).collect();
             let mut bench = Bench::recovered(&[N1, N2, N3], recovered(2, &entries), Limits::default());
             let introduction = Introduction { name: "n2".to_owned(), ..Introduction::default() };
-            bench.turn([Event::Handshake { from: N2, introduction, heard }]);
+            bench.turn([Event::Handshake { from: N2, introduction, watermark }]);
             let said = bench.halt.as_ref().map(ToString::to_string);
-            assert_eq!(said.is_some(), is_outdated, "{heard:?}: {said:?}");
+            assert_eq!(said.is_some(), is_outdated, "{watermark:?}: {said:?}");
             if let Some(said) = said {
                 assert!(matches!(bench.halt, Some(HaltReason::Outdated { .. })));
                 assert!(
@@ -185,19 +187,29 @@ mod tests {
         let says = |run_id| Introduction { name: "n2".to_owned(), run_id, ..Introduction::default() };
         let mut bench = of_three();
         bench.ticks(200);
-        bench.turn([Event::Handshake { from: N2, introduction: says(1), heard: Heard::default() }]);
-        assert!(bench.node.meet(N2, &says(2), &Heard::default()).is_ok(), "the first has said nothing yet");
+        bench.turn([Event::Handshake {
+            from: N2,
+            introduction: says(1),
+            watermark: DiskWatermark::default(),
+        }]);
+        assert!(
+            bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(),
+            "the first has said nothing yet"
+        );
         let speaks = |bench: &mut Bench| bench.peer(N2, append(N2, 9, (0, 0), Vec::new(), 0));
         speaks(&mut bench);
-        let refused = bench.node.meet(N2, &says(2), &Heard::default());
+        let refused = bench.node.meet(N2, &says(2), &DiskWatermark::default());
         assert!(matches!(refused, Err(Refusal::RunsTwice { .. })), "{refused:?}");
-        assert!(bench.node.meet(N2, &says(1), &Heard::default()).is_ok(), "it is the same process");
+        assert!(bench.node.meet(N2, &says(1), &DiskWatermark::default()).is_ok(), "it is the same process");
 
         bench.turn([Event::StreamLost { from: N2 }]);
-        assert!(bench.node.meet(N2, &says(2), &Heard::default()).is_ok(), "the first has probably ended");
+        assert!(
+            bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(),
+            "the first has probably ended"
+        );
         speaks(&mut bench);
         bench.ticks(lograft_raft::DEFAULT_ELECTION_TIMEOUT_TICKS);
-        assert!(bench.node.meet(N2, &says(2), &Heard::default()).is_ok(), "the first is silent");
+        assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the first is silent");
     }
 
     #[test]
@@ -213,13 +225,14 @@ mod tests {
             members.into_iter().find(|member| member.id == N2).expect("it is a member")
         };
         let mut bench = of_three();
-        let handshake = Event::Handshake { from: N2, introduction: says(1), heard: Heard::default() };
+        let handshake =
+            Event::Handshake { from: N2, introduction: says(1), watermark: DiskWatermark::default() };
         bench.turn([handshake, Event::Linked { to: N2, process: says(1).process() }]);
-        let refused = bench.node.meet(N2, &says(2), &Heard::default());
+        let refused = bench.node.meet(N2, &says(2), &DiskWatermark::default());
         assert!(matches!(refused, Err(Refusal::RunsTwice { .. })), "{refused:?}");
-        assert!(bench.node.meet(N2, &says(1), &Heard::default()).is_ok(), "it is the same process");
+        assert!(bench.node.meet(N2, &says(1), &DiskWatermark::default()).is_ok(), "it is the same process");
         assert!(
-            bench.node.meet(N2, &says(0), &Heard::default()).is_ok(),
+            bench.node.meet(N2, &says(0), &DiskWatermark::default()).is_ok(),
             "an older version does not say which process it is"
         );
         bench.turn([Event::CopyRefused { from: N2, introduction: says(2) }]);
@@ -227,7 +240,7 @@ mod tests {
         assert_eq!(of_n2(&bench).client_urls, says(1).client_urls);
 
         bench.turn([Event::LinkLost { to: N2 }]);
-        assert!(bench.node.meet(N2, &says(2), &Heard::default()).is_ok(), "the original has ended");
+        assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the original has ended");
         bench.ticks(1000);
         assert!(of_n2(&bench).copy_urls.is_empty(), "it has not come back");
     }
