@@ -6,7 +6,9 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::{AccessChange, Checkpoint, Label, Once, Txn};
+use crate::access::AccessChange;
+use crate::lease::{Checkpoint, Label};
+use crate::txn::Txn;
 
 /// A change of the store.
 ///
@@ -67,6 +69,15 @@ pub enum Command {
     Once(Once, Box<Command>),
     /// Any of the above, on behalf of this user.
     By(Signer, Box<Command>),
+}
+
+/// Marks a command that takes effect once, however often it is in the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Once {
+    /// The request's id. The client chooses it, and uses it for no other request.
+    pub id: String,
+    /// The store was at this revision when the client first sent the request, or later.
+    pub issued: Option<Revision>,
 }
 
 /// The user on whose behalf a command is, and what has named them.

@@ -10,10 +10,10 @@ use std::ops::Bound;
 
 use lograft_types::Revision;
 
-use super::KeyRange;
-use super::lines::{deletion_line_bytes, forgotten_line_bytes};
-use super::ordered_map::OrderedMap;
-use super::state_hash::{deletion_hash, forgotten_hash};
+use crate::line::{deletion_line_bytes, forgotten_line_bytes};
+use crate::ordered_map::OrderedMap;
+use crate::selection::KeyRange;
+use crate::state_hash::{deletion_hash, forgotten_hash};
 
 /// The most deletions that a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
 pub const MAX_DELETIONS: usize = 100_000;
@@ -31,7 +31,7 @@ const LONG_KEY_BYTES: usize = 4 << 10;
 /// - Before `forgotten` is set, nothing is here: a cluster begins to remember once all its members can.
 /// - `hash_sum` and `size_bytes` are the sums over the lines that the store writes for this.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     forgotten: Option<Revision>,
     by_key: OrderedMap<Revision>,
     /// The same, under the revision in big-endian bytes and the key.
@@ -43,31 +43,31 @@ pub(super) struct Deletions {
 
 impl Deletions {
     /// Begins to remember deletions, from the next one on, if that has not begun.
-    pub(super) fn begin(&mut self, present: Revision) {
+    pub(crate) fn begin(&mut self, present: Revision) {
         if self.forgotten.is_none() {
             self.set_forgotten(present);
         }
     }
 
     /// Deletions up to this revision are forgotten; `None`: this store remembers none yet.
-    pub(super) const fn forgotten(&self) -> Option<Revision> {
+    pub(crate) const fn forgotten(&self) -> Option<Revision> {
         self.forgotten
     }
 
-    pub(super) const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.by_key.len()
     }
 
-    pub(super) const fn hash_sum(&self) -> u128 {
+    pub(crate) const fn hash_sum(&self) -> u128 {
         self.hash_sum
     }
 
-    pub(super) const fn size_bytes(&self) -> u64 {
+    pub(crate) const fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
     /// A key was deleted at this revision, the newest.
-    pub(super) fn remember(&mut self, key: &[u8], revision: Revision) {
+    pub(crate) fn remember(&mut self, key: &[u8], revision: Revision) {
         if self.forgotten.is_none_or(|forgotten| revision <= forgotten) {
             return;
         }
@@ -83,7 +83,7 @@ impl Deletions {
     }
 
     /// How many deletions so many new ones may push out, counted up to `most`: all those of a revision go together.
-    pub(super) fn count_due(&self, adding: usize, most: usize) -> usize {
+    pub(crate) fn count_due(&self, adding: usize, most: usize) -> usize {
         let adding_bytes = (adding * LONG_KEY_BYTES).min(MAX_DELETIONS_BYTES / 8);
         let is_nearly_full = self.key_bytes + adding_bytes > MAX_DELETIONS_BYTES;
         let surplus = (self.len() + adding).saturating_sub(MAX_DELETIONS).max(usize::from(is_nearly_full));
@@ -95,13 +95,13 @@ impl Deletions {
     }
 
     /// How many deletions there are up to a revision, counted up to `most`.
-    pub(super) fn count_until(&self, through: Revision, most: usize) -> usize {
+    pub(crate) fn count_until(&self, through: Revision, most: usize) -> usize {
         let oldest = self.by_revision.range_from(Bound::Unbounded).take(most);
         oldest.take_while(|(_, revision)| **revision <= through).count()
     }
 
     /// A key exists again.
-    pub(super) fn revive(&mut self, key: &[u8]) {
+    pub(crate) fn revive(&mut self, key: &[u8]) {
         if let Some(revision) = self.by_key.remove(key) {
             self.by_revision.remove(&dated(revision, key));
             self.key_bytes -= key.len();
@@ -111,7 +111,7 @@ impl Deletions {
     }
 
     /// Forgets the deletions up to a revision.
-    pub(super) fn forget(&mut self, through: Revision) {
+    pub(crate) fn forget(&mut self, through: Revision) {
         if self.forgotten.is_none_or(|forgotten| through <= forgotten) {
             return;
         }
@@ -124,12 +124,12 @@ impl Deletions {
     }
 
     /// The deleted keys from `start` on, in order, each with the revision of its deletion.
-    pub(super) fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Revision)> {
+    pub(crate) fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Revision)> {
         self.by_key.range_from(start).map(|(key, revision)| (key, *revision))
     }
 
     /// The keys of a range that were deleted after a revision.
-    pub(super) fn after<'a>(
+    pub(crate) fn after<'a>(
         &'a self,
         known: Revision,
         range: &KeyRange,
@@ -141,12 +141,12 @@ impl Deletions {
     }
 
     /// How many keys of a range are deleted. O(log n).
-    pub(super) fn count_in(&self, range: &KeyRange) -> u64 {
+    pub(crate) fn count_in(&self, range: &KeyRange) -> u64 {
         self.by_key.usage(&range.start, range.end.as_deref()).keys
     }
 
     /// The oldest deletion, and its key.
-    pub(super) fn oldest(&self) -> Option<(Revision, Vec<u8>)> {
+    pub(crate) fn oldest(&self) -> Option<(Revision, Vec<u8>)> {
         let (dated, revision) = self.by_revision.range_from(Bound::Unbounded).next()?;
         Some((*revision, dated[size_of::<u64>()..].to_vec()))
     }

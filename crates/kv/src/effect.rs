@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
 
-use super::{Page, base64_bytes};
+use crate::base64_bytes;
 
 /// The longest effect that is remembered for a request that may come again, in bytes of its JSON. The same on every node, for
 /// ever.
@@ -226,5 +226,24 @@ impl KeyValue {
     /// The bytes of the key and the value.
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.stored.value.len()
+    }
+}
+
+/// One page of keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Page {
+    /// The keys.
+    pub items: Vec<KeyValue>,
+    /// Whether there are more keys after these.
+    pub more: bool,
+    /// If the keys are only counted: how many there are.
+    pub count: Option<u64>,
+}
+
+impl Page {
+    /// The bytes of its keys and values.
+    pub fn size_bytes(&self) -> usize {
+        self.items.iter().map(KeyValue::size_bytes).sum()
     }
 }

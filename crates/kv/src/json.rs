@@ -38,11 +38,12 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
-use lograft_types::{LeaseId, LogIndex, Revision};
-
-use super::{AccessChange, Checkpoint, Command, CommandError, Label, Once, Signer};
+use crate::access::AccessChange;
+use crate::command::{Command, CommandError, Once, Signer};
+use crate::lease::{Checkpoint, Label};
 
 mod txn;
 

@@ -8,11 +8,12 @@ use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lograft_types::{LeaseId, LogIndex, Revision, level};
+use lograft_types::{LeaseId, Revision, level};
 
-use super::lines::lease_line_bytes;
-use super::ordered_map::{Measured, OrderedMap};
-use super::state_hash::lease_hash;
+use crate::lease::Lease;
+use crate::line::lease_line_bytes;
+use crate::ordered_map::{Measured, OrderedMap};
+use crate::state_hash::lease_hash;
 
 /// The most keys that can be attached to a lease; one transaction may attach a few more. The same on every node, for
 /// ever: nodes that disagreed would diverge.
@@ -20,50 +21,13 @@ use super::state_hash::lease_hash;
 /// 100,000: their removal takes a node some tenths of a second at most, and heartbeats wait meanwhile.
 pub const MAX_LEASE_KEYS: usize = 100_000;
 
-/// A lease, as all nodes know it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lease {
-    /// The entry that granted it. It tells this lease from an earlier one with the same id.
-    pub granted: LogIndex,
-    /// How long it lives after it was granted or kept alive, in milliseconds.
-    pub ttl_ms: u64,
-    /// How much of that was left at the last checkpoint. The whole if it was kept alive since.
-    pub left_ms: u64,
-    /// Whose it is: the [`owner_id`](crate::owner_id) of the user to whom it was granted. 0: nobody's.
-    pub owner: u64,
-    /// What it tells people; `None`: nothing.
-    pub label: Option<Arc<Label>>,
-}
-
-/// What a lease tells people. The cluster never looks at it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Label {
-    /// What it is for, and who holds it. May be empty.
-    pub name: String,
-    /// When it was granted, in seconds since 1970, as the clock of the node went that was asked.
-    pub since_s: u64,
-}
-
-/// What was left of a lease when the leader looked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Checkpoint {
-    /// The lease.
-    pub lease: LeaseId,
-    /// [`Lease::granted`]. If another lease has the id now, nothing happens.
-    pub granted: LogIndex,
-    /// In milliseconds.
-    pub left_ms: u64,
-}
-
 /// The leases of a store. Cloning is O(1).
 ///
 /// # Invariants
 /// - A key is attached here to the lease that its value names, and to no other. That lease exists.
 /// - `hash_sum` and `size_bytes` are the sums over the lines of the leases.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Leases {
+pub(crate) struct Leases {
     /// Under the id in big-endian bytes.
     by_id: OrderedMap<Held>,
     /// The attached keys, each under its lease's id in big-endian bytes and the key.
@@ -95,26 +59,26 @@ impl Measured for () {
 }
 
 impl Leases {
-    pub(super) fn get(&self, id: LeaseId) -> Option<&Lease> {
+    pub(crate) fn get(&self, id: LeaseId) -> Option<&Lease> {
         self.by_id.get(&id.get().to_be_bytes()).map(|entry| &entry.lease)
     }
 
     /// How many keys are attached to a lease.
-    pub(super) fn count_keys(&self, id: LeaseId) -> usize {
+    pub(crate) fn count_keys(&self, id: LeaseId) -> usize {
         self.by_id.get(&id.get().to_be_bytes()).map_or(0, |entry| entry.keys)
     }
 
     /// Whether no more keys can be attached.
-    pub(super) fn is_full(&self, id: LeaseId) -> bool {
+    pub(crate) fn is_full(&self, id: LeaseId) -> bool {
         self.count_keys(id) >= MAX_LEASE_KEYS
     }
 
-    pub(super) const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.by_id.len()
     }
 
     /// The feature level that a reader of their lines needs; 0 if that of the first version with leases is enough.
-    pub(super) fn needed_level(&self) -> u32 {
+    pub(crate) fn needed_level(&self) -> u32 {
         match self {
             Self { labelled: 1.., .. } => level::RIGHTS,
             _ if !self.owners.is_empty() => level::OWNER,
@@ -123,31 +87,31 @@ impl Leases {
     }
 
     /// How many leases an owner has.
-    pub(super) fn count_of(&self, owner: u64) -> u64 {
+    pub(crate) fn count_of(&self, owner: u64) -> u64 {
         self.owners.get(&owner).copied().unwrap_or(0)
     }
 
-    pub(super) const fn hash_sum(&self) -> u128 {
+    pub(crate) const fn hash_sum(&self) -> u128 {
         self.hash_sum
     }
 
-    pub(super) const fn size_bytes(&self) -> u64 {
+    pub(crate) const fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
     /// The leases after an id, in order. 0 is before all of them.
-    pub(super) fn after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
+    pub(crate) fn after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let leases = self.by_id.range_from(Bound::Excluded(&id.get().to_be_bytes()));
         leases.map(|(id, entry)| (LeaseId::new(first_number(id)), &entry.lease))
     }
 
     /// The keys that are attached to a lease, in order.
-    pub(super) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
         self.keys_after(id, b"")
     }
 
     /// Those of them that sort after a key.
-    pub(super) fn keys_after<'a>(
+    pub(crate) fn keys_after<'a>(
         &'a self,
         id: LeaseId,
         key: &[u8],
@@ -159,7 +123,7 @@ impl Leases {
     }
 
     /// Adds a lease, or replaces what is known of it.
-    pub(super) fn put(&mut self, id: LeaseId, lease: Lease) {
+    pub(crate) fn put(&mut self, id: LeaseId, lease: Lease) {
         let keys = self.forget(id);
         if lease.owner != 0 {
             *Arc::make_mut(&mut self.owners).entry(lease.owner).or_default() += 1;
@@ -171,7 +135,7 @@ impl Leases {
     }
 
     /// Removes a lease to which no key is attached.
-    pub(super) fn remove(&mut self, id: LeaseId) {
+    pub(crate) fn remove(&mut self, id: LeaseId) {
         let keys = self.forget(id);
         assert_eq!(keys, 0, "its keys go first");
     }
@@ -192,7 +156,7 @@ impl Leases {
     }
 
     /// A key leaves one lease and joins another one, which exists; 0 stands for none.
-    pub(super) fn move_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
+    pub(crate) fn move_key(&mut self, key: &[u8], from: LeaseId, to: LeaseId) {
         if from == to {
             return;
         }
@@ -220,18 +184,6 @@ fn place(id: LeaseId, key: &[u8]) -> Vec<u8> {
 
 fn first_number(place: &[u8]) -> u64 {
     u64::from_be_bytes(place[..size_of::<u64>()].try_into().expect("it begins with an id"))
-}
-
-/// What becomes of the lease that a key is attached to when the key is set.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Attachment {
-    /// The key is attached to none any more.
-    #[default]
-    None,
-    /// The key stays attached as it is.
-    Kept,
-    /// The key is attached to this one, and to no other.
-    To(LeaseId),
 }
 
 #[cfg(test)]

@@ -13,20 +13,20 @@
 
 mod access;
 mod base64_bytes;
-mod beside;
 mod command;
 mod deletions;
 mod effect;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
+mod guard;
 mod json;
+mod lease;
 mod leases;
-mod lines;
+mod line;
 mod ordered_map;
-mod page;
 mod position;
-mod quota;
 mod requests;
+mod selection;
 mod state_hash;
 mod store;
 #[cfg(test)]
@@ -34,20 +34,23 @@ mod testing;
 mod txn;
 mod watcher;
 mod window;
-mod work;
 
-pub use access::{Access, AccessChange, KeyRight, MAX_ACCESS_BYTES, Right, Role, Token, User, owner_id};
-pub use command::{Command, CommandError, Signer};
+pub use access::{
+    Access, AccessChange, KeyRight, MAX_ACCESS_BYTES, Resources, Right, Role, Token, User, owner_id,
+};
+pub use command::{Command, CommandError, Once, Signer};
 pub use deletions::{MAX_DELETIONS, MAX_DELETIONS_BYTES};
-pub use effect::{Effect, KeyValue, OpEffect, Outcome, Refusal, TxnEffect, Versioned};
-pub use leases::{Attachment, Checkpoint, Label, Lease, MAX_LEASE_KEYS};
-pub use lines::{BlockCheck, LineError, StoreBlock, StoreCheck, StoreLines};
+pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+pub use lease::{Attachment, Checkpoint, Label, Lease};
+pub use leases::MAX_LEASE_KEYS;
+pub use line::parse::LineError;
 pub use ordered_map::{Measured, OrderedMap, Range, Unsorted, Usage};
-pub use page::{KeyRange, Page, Revisions, Selection, Sort};
 pub use position::Position;
-pub use quota::Resources;
-pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, Once, RequestMark};
-pub use store::{ApplyError, Store};
+pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
+pub use selection::{KeyRange, Revisions, Selection, Sort};
+pub use store::Store;
+pub use store::apply::ApplyError;
+pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use txn::{
     ChangedTwice, Compare, Compared, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };

@@ -19,15 +19,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lograft_types::{LogIndex, Revision, level};
-use serde::{Deserialize, Serialize};
+use shares::Shares;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
-use super::effect::{Effect, Outcome, Versioned};
-use super::json::end_of_once;
-use super::lines::{BorrowedLine, Line};
-use super::ordered_map::{Measured, OrderedMap};
-use super::{Command, Signer};
-use shares::Shares;
+use crate::command::{Command, Once, Signer};
+use crate::effect::{Effect, Outcome, Versioned};
+use crate::json::end_of_once;
+use crate::line::{BorrowedLine, Done, Line, NEVER};
+use crate::ordered_map::{Measured, OrderedMap};
 
 /// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
 ///
@@ -43,27 +42,15 @@ pub const MAX_REQUESTS_BYTES: u64 = 256 << 20;
 /// [`MAX_REQUESTS_BYTES`].
 const BLOCK_ENTRIES: u64 = 32;
 
-/// Nothing was forgotten yet.
-pub(super) const NEVER: Revision = Revision::new(0);
-
-/// Marks a command that takes effect once, however often it is in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Once {
-    /// The request's id. The client chooses it, and uses it for no other request.
-    pub id: String,
-    /// The store was at this revision when the client first sent the request, or later.
-    pub issued: Option<Revision>,
-}
-
 impl Once {
     /// Under which id the request is remembered. No name of a user has a NUL in it.
-    pub(super) fn id_of(&self, user: Option<&str>) -> Cow<'_, str> {
+    pub(crate) fn id_of(&self, user: Option<&str>) -> Cow<'_, str> {
         user.map_or(Cow::Borrowed(&*self.id), |user| Cow::Owned(format!("{user}\0{}", self.id)))
     }
 
     /// XXH3-64 of the request. When it comes again it has the same, whatever it says about its age then, and whoever its
     /// user is: they need the same rights.
-    pub(super) fn digest(&self, signer: Option<&Signer>, payload: &[u8]) -> u64 {
+    pub(crate) fn digest(&self, signer: Option<&Signer>, payload: &[u8]) -> u64 {
         let end = end_of_once(self.issued, signer);
         XxHash3_64::oneshot(payload.strip_suffix(end.as_bytes()).unwrap_or(payload))
     }
@@ -91,25 +78,8 @@ impl RequestMark {
     }
 }
 
-/// A request that was carried out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Done {
-    #[serde(rename = "request")]
-    id: Box<str>,
-    /// The entry that held it.
-    pub(super) index: LogIndex,
-    /// See [`Once::digest`].
-    digest: u64,
-    /// Of the store after it.
-    pub(super) revision: Revision,
-    /// `None`: a value was stored, as by most requests.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    effect: Option<Box<Effect>>,
-}
-
 /// Another request has the id already.
-pub(super) struct OtherRequest;
+pub(crate) struct OtherRequest;
 
 /// The remembered requests. Cloning is O(1).
 ///
@@ -117,7 +87,7 @@ pub(super) struct OtherRequest;
 /// - `hash_sum` and `size_bytes` are the sums over the lines that the store writes for this, and `len` is how many of
 ///   them are requests.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Requests {
+pub(crate) struct Requests {
     by_id: ById,
     /// The requests in the order of the log, in blocks of [`BLOCK_ENTRIES`] entries: each under its number, in big-endian
     /// bytes.
@@ -172,14 +142,14 @@ impl Done {
 
 impl Requests {
     /// What the request with this id did: an error if it was another one.
-    pub(super) fn get(&mut self, id: &str, digest: u64) -> Option<Result<Outcome, OtherRequest>> {
+    pub(crate) fn get(&mut self, id: &str, digest: u64) -> Option<Result<Outcome, OtherRequest>> {
         let index = *self.by_id().get(&id_hash(id))?;
         let done = self.after(LogIndex::new(index.get() - 1)).next().expect("a block has it");
         Some(if done.digest == digest { Ok(done.outcome()) } else { Err(OtherRequest) })
     }
 
     /// What the request with this id did, if any of these users has sent it. `is_user`: whether there is such a user.
-    pub(super) fn get_of_any(
+    pub(crate) fn get_of_any(
         &mut self,
         id: &str,
         digest: u64,
@@ -196,7 +166,7 @@ impl Requests {
     }
 
     /// Whether a request was carried out, or may have been and is forgotten.
-    pub(super) fn may_have_done(&self, mark: &RequestMark) -> bool {
+    pub(crate) fn may_have_done(&self, mark: &RequestMark) -> bool {
         let is_done = |id: &String| {
             let found = match &self.by_id.0 {
                 Some(by_id) => by_id
@@ -210,24 +180,24 @@ impl Requests {
     }
 
     /// Requests that were carried out up to this revision may be forgotten.
-    pub(super) const fn forgotten(&self) -> Revision {
+    pub(crate) const fn forgotten(&self) -> Revision {
         self.forgotten
     }
 
-    pub(super) const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) const fn hash_sum(&self) -> u128 {
+    pub(crate) const fn hash_sum(&self) -> u128 {
         self.hash_sum
     }
 
-    pub(super) const fn size_bytes(&self) -> u64 {
+    pub(crate) const fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
     /// The requests after an index, in order.
-    pub(super) fn after(&self, index: LogIndex) -> impl Iterator<Item = &Done> {
+    pub(crate) fn after(&self, index: LogIndex) -> impl Iterator<Item = &Done> {
         let first = (index.get() / BLOCK_ENTRIES).to_be_bytes();
         let blocks = self.blocks.range_from(Bound::Included(&first)).flat_map(|(_, block)| &**block);
         blocks.chain(&*self.newest).skip_while(move |done| done.index <= index)
@@ -235,7 +205,7 @@ impl Requests {
 
     /// Its lines in a database file.
     #[cfg(any(test, fuzzing))]
-    pub(super) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
         let forgotten = Some(self.forgotten).filter(|forgotten| *forgotten != NEVER);
         let requests = self.after(LogIndex::ZERO).map(Line::Request);
         forgotten.map(Line::ForgottenRequests).into_iter().chain(requests).map(|line| {
@@ -246,7 +216,7 @@ impl Requests {
     }
 
     /// A request was carried out that may come again.
-    pub(super) fn remember(
+    pub(crate) fn remember(
         &mut self,
         id: &str,
         index: LogIndex,
@@ -276,7 +246,7 @@ impl Requests {
     }
 
     /// Adds what a line says, or what was just done: it is newer than all others. Returns whether its id is new.
-    pub(super) fn add(&mut self, done: Done) -> bool {
+    pub(crate) fn add(&mut self, done: Done) -> bool {
         if let Some(first) = self.newest.first()
             && first.block() != done.block()
         {
@@ -293,13 +263,13 @@ impl Requests {
     }
 
     /// Counts what a line says without keeping it, for a check that needs only the sums. Returns whether its id is new.
-    pub(super) fn tally(&mut self, done: &Done) -> bool {
+    pub(crate) fn tally(&mut self, done: &Done) -> bool {
         self.count(&Line::Request(done), true);
         self.len += 1;
         self.by_id.0.get_or_insert_default().insert(id_hash(&done.id), done.index).is_none()
     }
 
-    pub(super) fn index(&mut self) {
+    pub(crate) fn index(&mut self) {
         self.by_id();
     }
 
@@ -335,7 +305,7 @@ impl Requests {
     }
 
     /// Requests up to this revision may be forgotten.
-    pub(super) fn set_forgotten(&mut self, forgotten: Revision) {
+    pub(crate) fn set_forgotten(&mut self, forgotten: Revision) {
         if self.forgotten != NEVER {
             self.count(&Line::ForgottenRequests(self.forgotten), false);
         }

@@ -24,11 +24,11 @@
 use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
-use super::Lease;
-use super::Versioned;
+use crate::effect::Versioned;
+use crate::lease::Lease;
 
 /// The hash of one pair.
-pub(super) fn pair_hash(key: &[u8], stored: &Versioned) -> u128 {
+pub(crate) fn pair_hash(key: &[u8], stored: &Versioned) -> u128 {
     let mut bytes = [0; 64];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
     bytes[16..32].copy_from_slice(&XxHash3_128::oneshot(&stored.value).to_le_bytes());
@@ -43,7 +43,7 @@ pub(super) fn pair_hash(key: &[u8], stored: &Versioned) -> u128 {
 }
 
 /// The hash of a lease.
-pub(super) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
+pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms, lease.owner, since_s];
@@ -58,7 +58,7 @@ pub(super) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
 }
 
 /// The hash of a remembered deletion.
-pub(super) fn deletion_hash(key: &[u8], revision: Revision) -> u128 {
+pub(crate) fn deletion_hash(key: &[u8], revision: Revision) -> u128 {
     let mut bytes = [0; 24];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
     bytes[16..].copy_from_slice(&revision.get().to_le_bytes());
@@ -66,12 +66,12 @@ pub(super) fn deletion_hash(key: &[u8], revision: Revision) -> u128 {
 }
 
 /// The hash of the revision up to which deletions are forgotten.
-pub(super) fn forgotten_hash(revision: Revision) -> u128 {
+pub(crate) fn forgotten_hash(revision: Revision) -> u128 {
     XxHash3_128::oneshot(&revision.get().to_le_bytes())
 }
 
 /// The hash of a state, from the sum of the hashes of its parts and its revision.
-pub(super) fn state_hash(sum: u128, revision: Revision) -> u128 {
+pub(crate) fn state_hash(sum: u128, revision: Revision) -> u128 {
     let mut bytes = [0; 24];
     bytes[..16].copy_from_slice(&sum.to_le_bytes());
     bytes[16..].copy_from_slice(&revision.get().to_le_bytes());

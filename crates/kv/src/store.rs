@@ -1,44 +1,37 @@
-//! The store, and how commands change it.
+//! The store: the map, and the deletions, leases, requests and rights that are replicated with it.
 //!
-//! Revisions and versions work as in etcd. An empty store is at revision 1. A command that changes something takes
-//! the next revision, one for all its changes; a command whose condition fails or that deletes nothing takes none.
+//! This file has the state. The child modules change it (`apply`, after `authorization`, `plan` and `quota` have judged the
+//! command), read it (`reads`, `work`), and turn it into the lines of a database file and back (`lines`).
 //!
-//! Caveats: as long as a clone lives, everything that it shares with the original stays in memory. A command that
-//! cannot be decoded changes nothing, not even [`Store::applied`]: the caller must stop.
+//! Caveat: as long as a clone lives, everything that it shares with the original stays in memory.
+
+pub(crate) mod apply;
+mod authorization;
+pub(crate) mod lines;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod model;
+mod plan;
+mod quota;
+mod reads;
+mod work;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_types::{LeaseId, LogIndex, Revision};
 
-use lograft_types::{LeaseId, LogIndex, Revision, level, mark};
-
-use super::access::owner_id;
-use super::beside::Beside;
-use super::effect::{Effect, KeyValue, OpEffect, Outcome, Refusal, TxnEffect, Versioned};
-use super::lines::line_bytes;
-use super::ordered_map::{Key, Measured};
-use super::quota::Growth;
-use super::requests::{OtherRequest, RequestMark};
-use super::state_hash::{pair_hash, state_hash};
-use super::txn::Plan;
-use super::work::HASHED_BYTES;
-use super::{
-    Attachment, Change, Command, CommandError, KeyRange, Lease, MAX_RETURNED_BYTES, Once, Op, OrderedMap,
-    Page, Signer, Txn,
-};
-
-#[cfg(any(test, fuzzing))]
-pub(super) mod model;
-
-/// An entry cannot be applied. The node must stop: if it skipped the entry, the replicas would diverge.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("log entry {index} cannot be applied: {source}")]
-pub struct ApplyError {
-    /// The entry.
-    pub index: LogIndex,
-    /// What is wrong with it.
-    pub source: CommandError,
-}
+use crate::access::owner_id;
+use crate::deletions::Deletions;
+use crate::effect::Versioned;
+use crate::guard::Guard;
+use crate::lease::Lease;
+use crate::leases::Leases;
+use crate::line::line_bytes;
+use crate::ordered_map::{Key, Measured, OrderedMap};
+use crate::requests::{RequestMark, Requests};
+use crate::selection::KeyRange;
+use crate::state_hash::{pair_hash, state_hash};
+use crate::window::Change;
 
 /// The key-value store: the state that the log's entries produce. Cloning is O(1), and a clone never changes with the
 /// original.
@@ -54,7 +47,10 @@ pub struct ApplyError {
 #[derive(Clone, Debug)]
 pub struct Store {
     map: OrderedMap<Arc<Stored>>,
-    beside: Beside,
+    deletions: Deletions,
+    leases: Leases,
+    requests: Requests,
+    guard: Guard,
     /// What the last command has changed, until somebody takes it.
     changes: Vec<Change>,
     /// How many keys the last command has looked at in ranges.
@@ -68,12 +64,12 @@ pub struct Store {
 }
 
 /// A key of the map and its value.
-pub(super) type Pair = (Key, Arc<Stored>);
+pub(crate) type Pair = (Key, Arc<Stored>);
 
 /// A value of the map. The hash and the length of the pair's line are kept so that replacing a value need not read
 /// the old one again.
 #[derive(Clone, Debug)]
-pub(super) struct Stored {
+pub(crate) struct Stored {
     versioned: Versioned,
     line_bytes: u64,
     hash: u128,
@@ -96,7 +92,7 @@ impl Measured for Stored {
 }
 
 impl Stored {
-    pub(super) fn new(key: &[u8], versioned: Versioned) -> Self {
+    pub(crate) fn new(key: &[u8], versioned: Versioned) -> Self {
         let line_bytes = line_bytes(key, &versioned);
         Self::with_line(key, versioned, line_bytes)
     }
@@ -111,16 +107,16 @@ impl Stored {
     }
 
     /// Like [`Self::new`], for a caller that knows the length of the pair's line.
-    pub(super) fn with_line(key: &[u8], versioned: Versioned, line_bytes: u64) -> Self {
+    pub(crate) fn with_line(key: &[u8], versioned: Versioned, line_bytes: u64) -> Self {
         Self { hash: pair_hash(key, &versioned), line_bytes, versioned }
     }
 
-    pub(super) const fn versioned(&self) -> &Versioned {
+    pub(crate) const fn versioned(&self) -> &Versioned {
         &self.versioned
     }
 
     /// The hash of the pair.
-    pub(super) const fn hash(&self) -> u128 {
+    pub(crate) const fn hash(&self) -> u128 {
         self.hash
     }
 }
@@ -145,7 +141,10 @@ impl Store {
     pub fn new() -> Self {
         Self {
             map: OrderedMap::default(),
-            beside: Beside::default(),
+            deletions: Deletions::default(),
+            leases: Leases::default(),
+            requests: Requests::default(),
+            guard: Guard::default(),
             changes: Vec::new(),
             touched_keys: 0,
             feature_level: 0,
@@ -156,24 +155,9 @@ impl Store {
         }
     }
 
-    pub(super) fn from_parts(
-        map: OrderedMap<Arc<Stored>>,
-        beside: Beside,
-        applied: LogIndex,
-        revision: Revision,
-        hash_sum: u128,
-        size_bytes: u64,
-    ) -> Self {
-        Self { map, beside, applied, revision, hash_sum, size_bytes, ..Self::new() }
-    }
-
-    pub(super) const fn map(&self) -> &OrderedMap<Arc<Stored>> {
-        &self.map
-    }
-
-    /// What the state holds beside the map.
-    pub(super) const fn beside(&self) -> &Beside {
-        &self.beside
+    /// The deletions that are remembered.
+    pub(crate) const fn deletions(&self) -> &Deletions {
+        &self.deletions
     }
 
     /// A copy without keys, to stand in for this store until another one replaces it. The copy still reports the same
@@ -181,34 +165,6 @@ impl Store {
     #[must_use]
     pub fn emptied(&self) -> Self {
         Self { map: OrderedMap::default(), ..self.clone() }
-    }
-
-    /// Applies an entry that holds a command, as [`Command::encode`] wrote it.
-    ///
-    /// # Errors
-    /// If the payload is not a known command. Nothing changes then, and the node must stop.
-    ///
-    /// # Panics
-    /// If `index` is not the one after [`Self::applied`].
-    pub fn apply(&mut self, index: LogIndex, payload: &[u8]) -> Result<Outcome, ApplyError> {
-        let command = Command::decode(payload).map_err(|source| ApplyError { index, source })?;
-        self.advance(index);
-        self.changes.clear();
-        self.touched_keys = 0;
-        let (signer, command) = command.by();
-        let user = signer.map(Signer::user);
-        let (once, command) = match command {
-            Command::Once(once, command) => (Some(once), &**command),
-            command => (None, command),
-        };
-        // First of all: what an earlier request did is nothing for those who have lost the right.
-        if let Some(refusal) = self.forbids(signer, command) {
-            return Ok(Outcome { revision: self.revision, effect: Effect::Refused(refusal) });
-        }
-        Ok(match once {
-            Some(once) => self.carry_out_once(index, user, once, command, once.digest(signer, payload)),
-            None => self.carry_out(index, user, command),
-        })
     }
 
     /// Says which feature level is in force for the next entry. What a command does depends on it, so all nodes must do this
@@ -222,170 +178,19 @@ impl Store {
         self.feature_level
     }
 
-    /// Applies a command.
-    ///
-    /// # Panics
-    /// If `index` is not the one after [`Self::applied`].
-    pub fn apply_command(&mut self, index: LogIndex, command: &Command) -> Outcome {
-        self.apply(index, &command.encode()).expect("an encoded command can be decoded")
-    }
-
-    /// Carries out a command, unless that goes beyond a quota of its user.
-    fn carry_out(&mut self, index: LogIndex, user: Option<&str>, command: &Command) -> Outcome {
-        let next = self.revision.next();
-        let effect = match command {
-            Command::Set { key, value, if_mod_revision } => {
-                match self.other_revision(key, *if_mod_revision) {
-                    Some(found) => Effect::ConditionFailed { found },
-                    None => match self.refuses_growth(user, |_| Growth::of_set(key, value.len())) {
-                        Some(refusal) => Effect::Refused(refusal),
-                        None => Effect::Set { prev: self.set(key, Some(value), Attachment::None, next) },
-                    },
-                }
-            }
-            Command::Delete { key, if_mod_revision } => match self.other_revision(key, *if_mod_revision) {
-                Some(found) => Effect::ConditionFailed { found },
-                None => Effect::Deleted { prev: self.delete(key, next) },
-            },
-            Command::Txn(txn) => self.run_txn(user, txn, next),
-            Command::Forget { through } => {
-                mark!(DeletionsForgotten);
-                self.beside.deletions.forget((*through).min(self.revision));
-                Effect::Noted
-            }
-            Command::Bump { revision } => {
-                self.revision = self.revision.max(*revision);
-                // Whoever asks what has changed since an earlier revision may mean another history.
-                self.beside.deletions.begin(self.revision);
-                self.beside.deletions.forget(self.revision);
-                Effect::Noted
-            }
-            &Command::Grant { lease, ttl_ms, ref label } => {
-                if self.lease(lease).is_some() {
-                    Effect::Refused(Refusal::LeaseExists(lease))
-                } else if let Some(refusal) = self.refuses_growth(user, |_| Growth::of_lease()) {
-                    Effect::Refused(refusal)
-                } else {
-                    let is_owned = self.has_owners() && self.guard().is_some();
-                    let owner = user.filter(|_| is_owned).map_or(0, owner_id);
-                    let label = label.clone().map(Arc::new);
-                    let granted = Lease { granted: index, ttl_ms, left_ms: ttl_ms, owner, label };
-                    self.beside.leases.put(lease, granted);
-                    Effect::Granted { lease }
-                }
-            }
-            &Command::Revoke { lease, granted } => self.revoke(lease, granted, next),
-            Command::Checkpoint(checkpoints) => {
-                for checkpoint in checkpoints {
-                    if let Some(lease) = self.lease(checkpoint.lease).cloned()
-                        && lease.granted == checkpoint.granted
-                    {
-                        let left_ms = checkpoint.left_ms.min(lease.ttl_ms);
-                        self.beside.leases.put(checkpoint.lease, Lease { left_ms, ..lease });
-                    }
-                }
-                Effect::Noted
-            }
-            Command::Access(change) => match self.beside.guard.changed(change) {
-                Ok(guard) => {
-                    self.beside.guard = guard;
-                    Effect::Noted
-                }
-                Err(refusal) => Effect::Refused(refusal),
-            },
-            Command::By(..) | Command::Once(..) => unreachable!("the caller has unwrapped it"),
-        };
-        Outcome { revision: self.revision, effect }
-    }
-
-    /// Why a user may not add this, if there is a reason.
-    fn refuses_growth<'c>(
-        &mut self,
-        user: Option<&str>,
-        growth: impl FnOnce(&Self) -> Growth<'c>,
-    ) -> Option<Refusal> {
-        let (refusal, work) = self.over_quota(user, || growth(self));
-        self.touched_keys += work;
-        refusal
-    }
-
     #[cfg(test)]
-    pub(super) fn forget_requests(&mut self, through: Revision) {
-        self.beside.requests.set_forgotten(through);
-    }
-
-    /// Whether what users make is theirs.
-    const fn has_owners(&self) -> bool {
-        self.feature_level >= level::OWNER
-    }
-
-    /// Carries out a command, unless it was carried out before.
-    fn carry_out_once(
-        &mut self,
-        index: LogIndex,
-        user: Option<&str>,
-        once: &Once,
-        command: &Command,
-        digest: u64,
-    ) -> Outcome {
-        let revision = self.revision;
-        let refused = |refusal| Outcome { revision, effect: Effect::Refused(refusal) };
-        let id = once.id_of(user.filter(|_| self.has_owners()));
-        let done = self.beside.requests.get(&id, digest);
-        if let Some(done) = done.or_else(|| self.done_under_other_rights(user, once, digest)) {
-            mark!(RequestRepeated);
-            return done.unwrap_or_else(|OtherRequest| refused(Refusal::OtherRequest));
-        }
-        let forgotten = self.beside.requests.forgotten();
-        if once.issued.is_some_and(|issued| issued <= forgotten) {
-            return refused(Refusal::TooOld { forgotten });
-        }
-        let outcome = self.carry_out(index, user, command);
-        if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. }) = outcome.effect {
-            // As if the rights had refused it before: with another right, or with room for it, it may come again.
-            return outcome;
-        }
-        let revision = outcome.revision;
-        // A user whose responses are long would push out the requests of all others.
-        let too_long = (self.has_owners() && outcome.effect.is_too_long())
-            .then(|| Outcome { revision, effect: Effect::Refused(Refusal::TooOld { forgotten: revision }) });
-        self.beside.requests.remember(
-            &id,
-            index,
-            digest,
-            too_long.as_ref().unwrap_or(&outcome),
-            self.feature_level,
-        );
-        outcome
-    }
-
-    /// What a request did that first came without its user, or with one: rights were turned on or off since then, or the
-    /// feature level has risen.
-    fn done_under_other_rights(
-        &mut self,
-        user: Option<&str>,
-        once: &Once,
-        digest: u64,
-    ) -> Option<Result<Outcome, OtherRequest>> {
-        let Beside { requests, guard, .. } = &mut self.beside;
-        match user {
-            _ if self.feature_level < level::OWNER => None,
-            Some(_) => requests.get(&once.id, digest).filter(Result::is_ok),
-            None => {
-                let is_user = |user: &str| guard.access().users.contains_key(user);
-                requests.get_of_any(&once.id, digest, is_user).map(Ok)
-            }
-        }
+    pub(crate) fn forget_requests(&mut self, through: Revision) {
+        self.requests.set_forgotten(through);
     }
 
     /// Whether a request with an id was carried out, or may have been and is forgotten.
     pub fn may_have_done(&self, request: &RequestMark) -> bool {
-        self.beside.requests.may_have_done(request)
+        self.requests.may_have_done(request)
     }
 
     /// Finds the remembered requests again in a clone, which takes a moment, so that the next request need not wait for it.
     pub fn index_requests(&mut self) {
-        self.beside.requests.index();
+        self.requests.index();
     }
 
     /// How much work the last command was: the keys that it has changed, or looked at in ranges.
@@ -405,95 +210,22 @@ impl Store {
 
     /// Begins to remember deletions, if that has not begun. All nodes must do this at the same entry.
     pub fn remember_deletions(&mut self) {
-        self.beside.deletions.begin(self.revision);
+        self.deletions.begin(self.revision);
     }
 
     /// Deletions up to this revision are forgotten; `None`: this store does not remember any yet.
     pub const fn forgotten(&self) -> Option<Revision> {
-        self.beside.deletions.forgotten()
+        self.deletions.forgotten()
     }
 
     /// How many deletions of keys in a range are remembered. O(log n).
     pub fn deletions_in(&self, range: &KeyRange) -> u64 {
-        self.beside.deletions.count_in(range)
+        self.deletions.count_in(range)
     }
 
     /// Whether a [`Command::Forget`] up to this revision would forget anything.
     pub fn has_deletions_until(&self, through: Revision) -> bool {
-        self.beside.deletions.oldest().is_some_and(|(oldest, _)| oldest <= through)
-    }
-
-    /// Answers a transaction that only reads, for this user. `None`: nobody was named.
-    ///
-    /// # Panics
-    /// If the transaction may change something.
-    pub fn read(&self, user: Option<&str>, txn: &Txn) -> Effect {
-        assert!(!txn.is_write(), "only entries of the log change the store");
-        // A clone costs nothing, and nothing here changes it.
-        self.clone().run_txn(user, txn, self.revision)
-    }
-
-    /// Carries out a transaction. Its changes get the revision `next`.
-    fn run_txn(&mut self, user: Option<&str>, txn: &Txn, next: Revision) -> Effect {
-        let mut plan = Plan::by(user);
-        self.plan(txn, &mut plan);
-        self.touched_keys = plan.touched_keys;
-        let growth = |store: &Self| Growth::of_txn(txn, &plan.decisions, store);
-        if let Some(refusal) = plan.refusal().or_else(|| self.refuses_growth(user, growth)) {
-            return Effect::Refused(refusal);
-        }
-        Effect::Txn(self.carry_out_txn(txn, next, &mut plan.decisions.into_iter(), &mut 0))
-    }
-
-    /// `listed_bytes`: what the Lists have returned so far.
-    fn carry_out_txn(
-        &mut self,
-        txn: &Txn,
-        next: Revision,
-        decisions: &mut impl Iterator<Item = bool>,
-        listed_bytes: &mut usize,
-    ) -> TxnEffect {
-        let succeeded = decisions.next().expect("every transaction that runs was decided");
-        let operations = if succeeded { &txn.success } else { &txn.failure };
-        let mut effects = Vec::with_capacity(operations.len());
-        for operation in operations {
-            effects.push(match operation {
-                Op::Set { key, value, lease, prev_kv } => {
-                    let prev = self.set(key, value.as_ref(), *lease, next);
-                    OpEffect::Set { prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
-                }
-                Op::Delete { key, prev_kv } => {
-                    let prev = self.delete(key, next);
-                    let existed = prev.is_some();
-                    OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
-                }
-                Op::DeleteRange { range, prev_kv } => self.delete_range(range, *prev_kv, next),
-                Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.of(key))),
-                Op::List(selection) => {
-                    let mut page = self.page(selection);
-                    *listed_bytes += page.size_bytes();
-                    self.touched_keys += page.items.len();
-                    // A page has at least one pair, however long that is. Many of them may be too much.
-                    if !page.items.is_empty()
-                        && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes()
-                        && self.feature_level >= level::RIGHTS
-                    {
-                        page = Page { more: true, ..Page::default() };
-                    }
-                    OpEffect::Listed(page)
-                }
-                Op::Txn(inner) => OpEffect::Txn(self.carry_out_txn(inner, next, decisions, listed_bytes)),
-            });
-        }
-        TxnEffect { succeeded, effects }
-    }
-
-    /// Skips an entry without a command: a new leader's no-op, or a configuration.
-    ///
-    /// # Panics
-    /// If `index` is not the one after [`Self::applied`].
-    pub fn skip(&mut self, index: LogIndex) {
-        self.advance(index);
+        self.deletions.oldest().is_some_and(|(oldest, _)| oldest <= through)
     }
 
     /// The value of a key, with its history.
@@ -503,37 +235,37 @@ impl Store {
 
     /// A lease, if it exists.
     pub fn lease(&self, id: LeaseId) -> Option<&Lease> {
-        self.beside.leases.get(id)
+        self.leases.get(id)
     }
 
     /// How many leases there are.
     pub const fn lease_count(&self) -> usize {
-        self.beside.leases.len()
+        self.leases.len()
     }
 
     /// How many of them belong to a user.
     pub fn lease_count_of(&self, user: &str) -> usize {
-        self.beside.leases.count_of(owner_id(user)) as usize
+        self.leases.count_of(owner_id(user)) as usize
     }
 
     /// The leases after an id, in order. 0 is before all of them.
     pub fn leases_after(&self, id: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
-        self.beside.leases.after(id)
+        self.leases.after(id)
     }
 
     /// The keys that are attached to a lease, in order.
     pub fn attached_keys(&self, id: LeaseId) -> impl Iterator<Item = &[u8]> {
-        self.beside.leases.keys(id)
+        self.leases.keys(id)
     }
 
     /// Those of them that sort after a key.
     pub fn attached_keys_after(&self, id: LeaseId, key: &[u8]) -> impl Iterator<Item = &[u8]> {
-        self.beside.leases.keys_after(id, key)
+        self.leases.keys_after(id, key)
     }
 
     /// How many keys are attached to a lease.
     pub fn count_attached(&self, id: LeaseId) -> usize {
-        self.beside.leases.count_keys(id)
+        self.leases.count_keys(id)
     }
 
     /// The index of the last entry that was applied or skipped; 0 if there was none.
@@ -558,113 +290,20 @@ impl Store {
 
     /// The length in bytes of all lines that [`Self::lines`] gives. O(1).
     pub const fn size_bytes(&self) -> u64 {
-        self.size_bytes + self.beside.size_bytes()
+        let Self { deletions, leases, requests, guard, .. } = self;
+        self.size_bytes
+            + deletions.size_bytes()
+            + leases.size_bytes()
+            + requests.size_bytes()
+            + guard.size_bytes()
     }
 
     /// A hash of the state: all keys with their values, revisions, versions and leases, what the state holds beside them,
     /// and the store's revision. Two stores with the same state have the same hash, whatever entries produced it. O(1).
     pub fn state_hash(&self) -> u128 {
-        state_hash(self.hash_sum.wrapping_add(self.beside.hash_sum()), self.revision)
-    }
-
-    fn advance(&mut self, index: LogIndex) {
-        assert_eq!(index, self.applied.next(), "entries are applied in order, each once");
-        self.applied = index;
-    }
-
-    /// The key's mod_revision (0 if there is no such key), if it is not the one that a command requires.
-    fn other_revision(&self, key: &[u8], wanted: Option<Revision>) -> Option<Revision> {
-        let wanted = wanted?;
-        let found = self.get(key).map_or(Revision::new(0), |stored| stored.mod_revision);
-        (found != wanted).then_some(found)
-    }
-
-    /// Sets a key. The lease must exist. Without a value, the key keeps its own.
-    fn set(
-        &mut self,
-        key: &Bytes,
-        value: Option<&Bytes>,
-        lease: Attachment,
-        next: Revision,
-    ) -> Option<Versioned> {
-        self.revision = next;
-        let before = self.map.get(key);
-        let prev = before.map(|stored| &stored.versioned);
-        let (create_revision, version) =
-            prev.map_or((next, 1), |prev| (prev.create_revision, prev.version + 1));
-        let was_attached_to = prev.map_or(LeaseId::NONE, |prev| prev.lease);
-        let lease = match lease {
-            Attachment::None => LeaseId::NONE,
-            Attachment::Kept => was_attached_to,
-            Attachment::To(lease) => lease,
-        };
-        let versioned = |value| Versioned { value, create_revision, mod_revision: next, version, lease };
-        let stored = match (value, before) {
-            // The command's value may be a slice of a much larger buffer.
-            (Some(value), _) => Stored::new(key, versioned(Bytes::copy_from_slice(value))),
-            (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
-            (None, None) => Stored::new(key, versioned(Bytes::new())),
-        };
-        let versioned = stored.versioned.clone();
-        // The hash of a long value takes as long as many small keys.
-        self.touched_keys += versioned.value.len() / HASHED_BYTES;
-        self.beside.leases.move_key(key, was_attached_to, lease);
-        self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
-        self.size_bytes += stored.line_bytes;
-        let prev = self.map.insert(key, Arc::new(stored)).map(|prev| self.retire(prev));
-        if prev.is_none() {
-            self.beside.deletions.revive(key);
-        }
-        self.changed(key, Some(versioned), prev.clone());
-        prev
-    }
-
-    fn delete(&mut self, key: &[u8], next: Revision) -> Option<Versioned> {
-        let prev = self.map.remove(key)?;
-        self.revision = next;
-        self.beside.deletions.remember(key, next);
-        let prev = self.retire(prev);
-        self.beside.leases.move_key(key, prev.lease, LeaseId::NONE);
-        self.changed(key, None, Some(prev.clone()));
-        Some(prev)
-    }
-
-    fn changed(&mut self, key: &[u8], stored: Option<Versioned>, prev: Option<Versioned>) {
-        let (revision, key) = (self.revision, Bytes::copy_from_slice(key));
-        self.changes.push(Change { revision, key, stored, prev, ..Change::default() });
-    }
-
-    fn delete_range(&mut self, range: &KeyRange, prev_kv: bool, next: Revision) -> OpEffect {
-        let keys: Vec<Bytes> = self.range(range).map(|(key, _)| Bytes::copy_from_slice(key)).collect();
-        let deleted = keys.len() as u64;
-        let mut prev = Vec::new();
-        for key in keys {
-            let stored = self.delete(&key, next).expect("it was in the range");
-            if prev_kv {
-                prev.push(KeyValue { key, stored });
-            }
-        }
-        OpEffect::RangeDeleted { deleted, prev }
-    }
-
-    fn revoke(&mut self, lease: LeaseId, granted: Option<LogIndex>, next: Revision) -> Effect {
-        let is_meant = |found: &Lease| granted.is_none_or(|granted| found.granted == granted);
-        if !self.lease(lease).is_some_and(is_meant) {
-            return Effect::Refused(Refusal::NoLease(lease));
-        }
-        let keys: Vec<Bytes> = self.beside.leases.keys(lease).map(Bytes::copy_from_slice).collect();
-        for key in &keys {
-            self.delete(key, next);
-        }
-        self.beside.leases.remove(lease);
-        Effect::Revoked { lease, deleted: keys.len() as u64 }
-    }
-
-    /// Subtracts a pair that left the map from the sums.
-    fn retire(&mut self, stored: Arc<Stored>) -> Versioned {
-        self.size_bytes -= stored.line_bytes;
-        self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);
-        Arc::unwrap_or_clone(stored).versioned
+        let Self { deletions, leases, requests, guard, .. } = self;
+        let sums = [deletions.hash_sum(), leases.hash_sum(), requests.hash_sum(), guard.hash()];
+        state_hash(sums.into_iter().fold(self.hash_sum, u128::wrapping_add), self.revision)
     }
 }
 

@@ -8,9 +8,9 @@
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 
-use super::effect::{KeyValue, OpEffect, Refusal, TxnEffect, Versioned};
-use super::page::{KeyRange, Selection};
-use super::{Attachment, Store};
+use crate::effect::{KeyValue, OpEffect, TxnEffect, Versioned};
+use crate::lease::Attachment;
+use crate::selection::{KeyRange, Selection};
 
 /// The most keys that a transaction may remove by ranges, compare by prefixes and search. The same on every node, for
 /// ever: nodes that disagreed would diverge.
@@ -212,7 +212,7 @@ impl Txn {
         compared + self.operations().map(Op::size_bytes).sum::<usize>()
     }
 
-    pub(super) fn operations(&self) -> impl Iterator<Item = &Op> {
+    pub(crate) fn operations(&self) -> impl Iterator<Item = &Op> {
         self.success.iter().chain(&self.failure)
     }
 
@@ -288,130 +288,8 @@ impl TxnEffect {
     }
 }
 
-/// What a transaction will do, as decided before its first operation.
-#[derive(Debug, Default)]
-pub(super) struct Plan<'t> {
-    /// On whose behalf it is.
-    user: Option<&'t str>,
-    /// Whether the transaction succeeds, and each one inside it that will run, in the order in which they run.
-    pub(super) decisions: Vec<bool>,
-    /// How many keys it removes by ranges, compares by prefixes and searches; at most one more than [`MAX_TOUCHED_KEYS`].
-    pub(super) touched_keys: usize,
-    /// The keys that it sets or removes so far, with the lengths of their new values.
-    written: Vec<(&'t Bytes, usize)>,
-    /// How many pairs it returns, without those of Lists, and their bytes.
-    returned: (usize, usize),
-    /// The first reason against it.
-    refusal: Option<Refusal>,
-}
-
-impl<'t> Plan<'t> {
-    /// Nothing yet, for this user.
-    pub(super) fn by(user: Option<&'t str>) -> Self {
-        Self { user, ..Self::default() }
-    }
-
-    /// Why the transaction cannot be carried out, if there is a reason.
-    pub(super) fn refusal(&self) -> Option<Refusal> {
-        let (pairs, bytes) = self.returned;
-        let is_too_large = self.touched_keys > MAX_TOUCHED_KEYS || (pairs > 1 && bytes > MAX_RETURNED_BYTES);
-        if is_too_large { Some(Refusal::TooLarge) } else { self.refusal.clone() }
-    }
-
-    /// Adds a pair to those that are returned.
-    fn give(&mut self, key: &[u8], value_bytes: usize) {
-        self.returned.0 += 1;
-        self.returned.1 += key.len() + value_bytes;
-    }
-}
-
-impl Store {
-    /// Adds this transaction to a plan.
-    pub(super) fn plan<'t>(&self, txn: &'t Txn, plan: &mut Plan<'t>) {
-        if let Some(lease) = txn.if_lease
-            && self.lease_for(plan.user, lease).is_none()
-        {
-            plan.refusal.get_or_insert(Refusal::NoLease(lease));
-        }
-        let succeeds = txn.compare.iter().all(|compare| self.holds(compare, &mut plan.touched_keys));
-        plan.decisions.push(succeeds);
-        for operation in if succeeds { &txn.success } else { &txn.failure } {
-            if let Op::Set { key, prev_kv: true, .. } | Op::Delete { key, prev_kv: true } | Op::Get { key } =
-                operation
-            {
-                let written = plan.written.iter().rev().find(|(written, _)| *written == key);
-                let stored = || self.get(key).map_or(0, |stored| stored.value.len());
-                let value_bytes = written.map_or_else(stored, |(_, value_bytes)| *value_bytes);
-                plan.give(key, value_bytes);
-            }
-            match operation {
-                Op::Txn(inner) => self.plan(inner, plan),
-                Op::Set { key, value, lease, .. } => {
-                    if let Some(refusal) = self.refuses(plan.user, key, value.as_ref(), *lease) {
-                        plan.refusal.get_or_insert(refusal);
-                    }
-                    let stored = || self.get(key).map_or(0, |stored| stored.value.len());
-                    plan.written.push((key, value.as_ref().map_or_else(stored, Bytes::len)));
-                }
-                Op::Delete { key, .. } => plan.written.push((key, 0)),
-                Op::DeleteRange { range, prev_kv } => {
-                    let keys = self.count_in(range).min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
-                    plan.touched_keys += keys;
-                    for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
-                        plan.give(key, stored.value.len());
-                    }
-                }
-                Op::List(selection) if selection.is_search() => {
-                    let found = self.count_in(&selection.range);
-                    plan.touched_keys += found.min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
-                }
-                Op::Get { .. } | Op::List(_) => {}
-            }
-        }
-    }
-
-    /// Why this cannot be set, if there is a reason.
-    fn refuses(
-        &self,
-        user: Option<&str>,
-        key: &Bytes,
-        value: Option<&Bytes>,
-        lease: Attachment,
-    ) -> Option<Refusal> {
-        let stored = self.get(key);
-        if stored.is_none() && (value.is_none() || lease == Attachment::Kept) {
-            return Some(Refusal::NoKey(key.clone()));
-        }
-        let Attachment::To(lease) = lease else { return None };
-        match self.lease_for(user, lease) {
-            None => return Some(Refusal::NoLease(lease)),
-            Some(found) if !self.may_attach(user, found, lease) => return Some(Refusal::Forbidden),
-            Some(_) => {}
-        }
-        let is_attached = stored.is_some_and(|stored| stored.lease == lease);
-        (!is_attached && self.beside().leases.is_full(lease)).then_some(Refusal::LeaseFull(lease))
-    }
-
-    fn holds(&self, compare: &Compare, touched_keys: &mut usize) -> bool {
-        match &compare.keys {
-            Compared::Key(key) => compare.holds_for(self.get(key)),
-            Compared::Prefix(prefix) => {
-                let found = self.range(&KeyRange::prefix(prefix)).map(|(_, stored)| stored);
-                let mut found = found.take(MAX_TOUCHED_KEYS + 1 - *touched_keys).peekable();
-                if found.peek().is_none() {
-                    return compare.holds_for(None);
-                }
-                found.all(|stored| {
-                    *touched_keys += 1;
-                    compare.holds_for(Some(stored))
-                })
-            }
-        }
-    }
-}
-
 impl Compare {
-    pub(super) fn size_bytes(&self) -> usize {
+    pub(crate) fn size_bytes(&self) -> usize {
         let (Compared::Key(key) | Compared::Prefix(key)) = &self.keys;
         let value = match &self.operand {
             Operand::Value(value) => value.len(),
@@ -423,7 +301,7 @@ impl Compare {
         key.len() + value
     }
 
-    fn holds_for(&self, stored: Option<&Versioned>) -> bool {
+    pub(crate) fn holds_for(&self, stored: Option<&Versioned>) -> bool {
         let zero = Revision::new(0);
         let found = match &self.operand {
             Operand::Value(value) => {

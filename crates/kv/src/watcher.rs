@@ -17,7 +17,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
-use super::{Change, KeyRange, Position, Store, Versioned, Window};
+use crate::effect::Versioned;
+use crate::position::Position;
+use crate::selection::KeyRange;
+use crate::store::Store;
+use crate::window::{Change, Window};
 
 /// Someone who watches a range of keys. See the [module](self).
 ///
@@ -153,7 +157,7 @@ impl Watcher {
         if present < before.newest {
             return None;
         }
-        let forgotten = store.beside().deletions.forgotten().unwrap_or(present);
+        let forgotten = store.deletions().forgotten().unwrap_or(present);
         if self.parts.iter().any(|part| part.known > UNKNOWN && part.known < forgotten) {
             mark!(WatchStartedOver);
             *self = Self::new(self.range.clone(), Position { complete: UNKNOWN, ..before });
@@ -210,7 +214,7 @@ fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<
     // Whoever knows no key need not hear that it is gone. Someone who knows the empty store may have heard a part of a
     // difference already, before their connection broke.
     let knows_keys = known > UNKNOWN;
-    let mut gone = store.beside().deletions.after(known, &range).take_while(move |_| knows_keys).peekable();
+    let mut gone = store.deletions().after(known, &range).take_while(move |_| knows_keys).peekable();
     iter::from_fn(move || match (present.peek(), gone.peek()) {
         (Some((key, _)), Some((gone_key, _))) if gone_key < key => {
             gone.next().map(|(key, revision)| change(key, revision, None))

@@ -10,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use lograft_types::Revision;
 
-use super::{KeyRange, Versioned};
+use crate::effect::Versioned;
+use crate::selection::KeyRange;
 
 /// The most bytes of changes at one revision that are delivered together. A single change may have more.
 ///
@@ -83,8 +84,8 @@ pub struct Window {
 
 /// The changes of one revision.
 #[derive(Clone, Debug)]
-pub(super) struct Changes {
-    pub(super) revision: Revision,
+pub(crate) struct Changes {
+    pub(crate) revision: Revision,
     size_bytes: usize,
     kept: Kept,
 }
@@ -184,13 +185,13 @@ impl Window {
     }
 
     /// What has changed after a revision, in order.
-    pub(super) fn after(&self, known: Revision) -> impl Iterator<Item = &Changes> {
+    pub(crate) fn after(&self, known: Revision) -> impl Iterator<Item = &Changes> {
         let first = self.revisions.partition_point(|changes| changes.revision <= known);
         self.revisions.range(first..)
     }
 
     /// The changes of one revision in a range; `None` if they are gone, or too many to be delivered together.
-    pub(super) fn within<'a>(&self, changes: &'a Changes, range: &KeyRange) -> Option<&'a [Arc<Change>]> {
+    pub(crate) fn within<'a>(&self, changes: &'a Changes, range: &KeyRange) -> Option<&'a [Arc<Change>]> {
         let is_before_end = |key: &Bytes| range.end.as_ref().is_none_or(|end| key < end);
         match &changes.kept {
             Kept::All { changes, bytes_before } => {

@@ -1,6 +1,9 @@
 use lograft_types::{LeaseId, Revision, level};
 
 use super::*;
+use crate::command::{Command, Signer};
+use crate::store::Store;
+use crate::txn::{Compared, Op, Txn};
 use crate::{Attachment, Compare, Effect, Operand, Ordering, Outcome, Selection};
 
 fn bytes(text: &str) -> Bytes {

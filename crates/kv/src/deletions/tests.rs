@@ -20,7 +20,7 @@ fn delete(store: &mut Store, key: &str) {
 }
 
 fn remembered(store: &Store) -> Vec<(&str, u64)> {
-    let all = store.beside().deletions.range_from(Bound::Unbounded);
+    let all = store.deletions().range_from(Bound::Unbounded);
     all.map(|(key, revision)| (str::from_utf8(key).unwrap(), revision.get())).collect()
 }
 
@@ -97,9 +97,9 @@ fn the_oldest_deletions_go_when_there_are_too_many() {
     let range = KeyRange { start: keys[2].clone().into(), end: Some(keys[MAX_DELETIONS].clone().into()) };
     let success = vec![Op::DeleteRange { range, prev_kv: false }];
     apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));
-    assert_eq!(store.beside().deletions.len(), MAX_DELETIONS);
+    assert_eq!(store.deletions().len(), MAX_DELETIONS);
     delete(&mut store, &keys[MAX_DELETIONS]);
-    assert_eq!((store.beside().deletions.len(), store.forgotten()), (MAX_DELETIONS, Some(first)));
+    assert_eq!((store.deletions().len(), store.forgotten()), (MAX_DELETIONS, Some(first)));
     assert_eq!(store.hash_anew(), store.state_hash());
 }
 
@@ -110,7 +110,7 @@ fn long_keys_count_by_their_bytes() {
     let keys = ["a", "b", "c"].map(|key| key.repeat(MAX_DELETIONS_BYTES / 2));
     keys.iter().for_each(|key| set(&mut store, key));
     keys.iter().for_each(|key| delete(&mut store, key));
-    assert_eq!((store.beside().deletions.len(), store.forgotten()), (2, Some(Revision::new(5))));
+    assert_eq!((store.deletions().len(), store.forgotten()), (2, Some(Revision::new(5))));
 }
 
 #[test]

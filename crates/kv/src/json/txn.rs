@@ -17,9 +17,10 @@ use lograft_types::{LeaseId, Revision};
 use serde::Deserialize;
 
 use super::{Command, CommandError, DELETE, Field, SET, Text, by, bytes_of, malformed, once, unknown};
-use crate::page::{KeyRange, Revisions, Selection, Sort};
+use crate::command::Signer;
+use crate::lease::Attachment;
+use crate::selection::{KeyRange, Revisions, Selection, Sort};
 use crate::txn::{Compare, Compared, Op, Operand, Ordering, Txn};
-use crate::{Attachment, Signer};
 
 /// The name of the command.
 pub(super) const TXN: &str = "TXN";
@@ -281,38 +282,12 @@ fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
         [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
     let command = command.ok_or_else(|| unknown(&raw.command.0))?;
     let missing = |field| CommandError::Missing { command, field };
+    let stray = stray_field(&raw, command);
     let key = bytes_of(command, "key", raw.key, raw.key64)?;
     let value = bytes_of(command, "value", raw.value, raw.value64)?;
     let start = bytes_of(command, "start", raw.start, raw.start64)?;
     let end = bytes_of(command, "end", raw.end, raw.end64)?;
-    let given = [
-        ("key", key.is_some(), [SET, DELETE, GET].as_slice()),
-        ("value", value.is_some(), &[SET]),
-        ("start", start.is_some(), &[DELETE_RANGE, LIST]),
-        ("end", end.is_some(), &[DELETE_RANGE, LIST]),
-        ("limit", raw.limit.is_some(), &[LIST]),
-        ("max_bytes", raw.max_bytes.is_some(), &[LIST]),
-        ("min_create_revision", raw.min_create_revision.is_some(), &[LIST]),
-        ("max_create_revision", raw.max_create_revision.is_some(), &[LIST]),
-        ("min_mod_revision", raw.min_mod_revision.is_some(), &[LIST]),
-        ("max_mod_revision", raw.max_mod_revision.is_some(), &[LIST]),
-        ("sort", raw.sort.is_some(), &[LIST]),
-        ("reverse", raw.reverse.is_some(), &[LIST]),
-        ("keys_only", raw.keys_only.is_some(), &[LIST]),
-        ("count_only", raw.count_only.is_some(), &[LIST]),
-        ("prev_kv", raw.prev_kv.is_some(), &[SET, DELETE, DELETE_RANGE]),
-        ("lease", raw.lease.is_some(), &[SET]),
-        ("keep_lease", raw.keep_lease.is_some(), &[SET]),
-        ("keep_value", raw.keep_value.is_some(), &[SET]),
-        ("if_lease", raw.if_lease.is_some(), &[TXN]),
-        ("compare", raw.compare.is_some(), &[TXN]),
-        ("success", raw.success.is_some(), &[TXN]),
-        ("failure", raw.failure.is_some(), &[TXN]),
-        ("user", raw.user.is_some(), &[]),
-        ("request_id", raw.request_id.is_some(), &[]),
-        ("issued_revision", raw.issued_revision.is_some(), &[]),
-    ];
-    if let Some((field, ..)) = given.iter().find(|(_, is_given, of)| *is_given && !of.contains(&command)) {
+    if let Some(field) = stray {
         return Err(CommandError::Unexpected { command, field });
     }
     let key = || match &key {
@@ -363,6 +338,38 @@ fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
             })
         }
     })
+}
+
+/// The first field of an operation that its command does not have.
+fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
+    let given = [
+        ("key", raw.key.is_some() || raw.key64.is_some(), [SET, DELETE, GET].as_slice()),
+        ("value", raw.value.is_some() || raw.value64.is_some(), &[SET]),
+        ("start", raw.start.is_some() || raw.start64.is_some(), &[DELETE_RANGE, LIST]),
+        ("end", raw.end.is_some() || raw.end64.is_some(), &[DELETE_RANGE, LIST]),
+        ("limit", raw.limit.is_some(), &[LIST]),
+        ("max_bytes", raw.max_bytes.is_some(), &[LIST]),
+        ("min_create_revision", raw.min_create_revision.is_some(), &[LIST]),
+        ("max_create_revision", raw.max_create_revision.is_some(), &[LIST]),
+        ("min_mod_revision", raw.min_mod_revision.is_some(), &[LIST]),
+        ("max_mod_revision", raw.max_mod_revision.is_some(), &[LIST]),
+        ("sort", raw.sort.is_some(), &[LIST]),
+        ("reverse", raw.reverse.is_some(), &[LIST]),
+        ("keys_only", raw.keys_only.is_some(), &[LIST]),
+        ("count_only", raw.count_only.is_some(), &[LIST]),
+        ("prev_kv", raw.prev_kv.is_some(), &[SET, DELETE, DELETE_RANGE]),
+        ("lease", raw.lease.is_some(), &[SET]),
+        ("keep_lease", raw.keep_lease.is_some(), &[SET]),
+        ("keep_value", raw.keep_value.is_some(), &[SET]),
+        ("if_lease", raw.if_lease.is_some(), &[TXN]),
+        ("compare", raw.compare.is_some(), &[TXN]),
+        ("success", raw.success.is_some(), &[TXN]),
+        ("failure", raw.failure.is_some(), &[TXN]),
+        ("user", raw.user.is_some(), &[]),
+        ("request_id", raw.request_id.is_some(), &[]),
+        ("issued_revision", raw.issued_revision.is_some(), &[]),
+    ];
+    given.iter().find(|(_, is_given, of)| *is_given && !of.contains(&command)).map(|(field, ..)| *field)
 }
 
 fn sort_of(Text(name): Text<'_>) -> Result<Sort, CommandError> {

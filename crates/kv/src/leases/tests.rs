@@ -1,13 +1,14 @@
 use bytes::Bytes;
+use lograft_types::level;
 use proptest::prelude::*;
 
 use super::*;
+use crate::lease::{Attachment, Checkpoint};
 use crate::testing::history;
 use crate::{
     Command, Compare, Compared, Effect, LineError, Op, OpEffect, Operand, Ordering, Outcome, Refusal, Store,
     StoreBlock, Txn, TxnEffect,
 };
-use lograft_types::level;
 
 const LEASE: LeaseId = LeaseId::new(7);
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::{MAX_REQUESTS, MAX_REQUESTS_BYTES};
-use crate::OrderedMap;
+use crate::ordered_map::OrderedMap;
 
 /// All shares together are the memory divided by this. The same on every node, for ever.
 const RESERVED_PART: usize = 4;

@@ -5,27 +5,28 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use lograft_types::{LeaseId, LogIndex, Revision, level};
 use twox_hash::XxHash3_128;
 
-use super::{
-    Attachment, Command, Effect, KeyValue, Lease, LeaseId, LogIndex, Op, OpEffect, Outcome, Refusal,
-    Revision, Signer, Store, Txn, TxnEffect, Versioned, pair_hash, state_hash,
-};
-use crate::access::{Guard, owner_id};
-use crate::page::{KeyRange, Page, Revisions, Selection, Sort};
-use crate::state_hash::{deletion_hash, forgotten_hash, lease_hash};
-use crate::txn::{Compare, Compared, Operand, Ordering};
-use lograft_types::level;
+use super::Store;
+use crate::access::owner_id;
+use crate::command::{Command, Signer};
+use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+use crate::guard::Guard;
+use crate::lease::{Attachment, Lease};
+use crate::selection::{KeyRange, Revisions, Selection, Sort};
+use crate::state_hash::{deletion_hash, forgotten_hash, lease_hash, pair_hash, state_hash};
+use crate::txn::{Compare, Compared, Op, Operand, Ordering, Txn};
 
 impl Store {
     /// The hash, computed anew from what the store lists.
-    pub(in super::super) fn hash_anew(&self) -> u128 {
+    pub(crate) fn hash_anew(&self) -> u128 {
         let pairs = self.range(&KeyRange::default()).map(|(key, stored)| pair_hash(key, stored));
-        let deletions = self.beside().deletions.range_from(Bound::Unbounded);
+        let deletions = self.deletions.range_from(Bound::Unbounded);
         let deletions = deletions.map(|(key, revision)| deletion_hash(key, revision));
         let leases = self.leases_after(LeaseId::NONE).map(|(id, lease)| lease_hash(id, lease));
-        let requests = self.beside().requests.lines().map(|line| XxHash3_128::oneshot(&line));
-        let guard = self.beside().guard.line().map(|access| {
+        let requests = self.requests.lines().map(|line| XxHash3_128::oneshot(&line));
+        let guard = self.guard.line().map(|access| {
             XxHash3_128::oneshot(
                 format!("{{\"access\":{}}}\n", serde_json::to_string(access).unwrap()).as_bytes(),
             )
@@ -36,7 +37,7 @@ impl Store {
     }
 
     /// The keys that begin with `prefix` and sort after `start_after`.
-    pub(in super::super) fn list(
+    pub(crate) fn list(
         &self,
         prefix: &[u8],
         start_after: &[u8],
@@ -51,12 +52,12 @@ impl Store {
 
 /// The simplest possible store.
 #[derive(Clone, Default)]
-pub(in super::super) struct Model {
+pub(crate) struct Model {
     map: BTreeMap<Bytes, Versioned>,
     leases: BTreeMap<LeaseId, Lease>,
     /// Each with its user and id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
-    pub(in super::super) feature_level: u32,
+    pub(crate) feature_level: u32,
     guard: Guard,
     commands: u64,
     changes: u64,
@@ -65,7 +66,7 @@ pub(in super::super) struct Model {
 }
 
 impl Model {
-    pub(in super::super) fn run(&mut self, command: &Command) -> Outcome {
+    pub(crate) fn run(&mut self, command: &Command) -> Outcome {
         self.commands += 1;
         let (signer, command) = command.by();
         let user = signer.map(Signer::user);
@@ -324,7 +325,7 @@ impl Model {
     }
 
     /// Checks that a store has the same leases, with the same keys.
-    pub(in super::super) fn has_the_leases_of(&self, store: &Store) -> bool {
+    pub(crate) fn has_the_leases_of(&self, store: &Store) -> bool {
         let leases = store.leases_after(LeaseId::NONE);
         let keys =
             |id| self.map.iter().filter(move |(_, stored)| stored.lease == id).map(|(key, _)| &key[..]);
@@ -426,14 +427,14 @@ impl Model {
         self.map.len()
     }
 
-    pub(in super::super) fn list(&self, prefix: &[u8], after: &[u8], limit: u32, max_bytes: usize) -> Page {
+    pub(crate) fn list(&self, prefix: &[u8], after: &[u8], limit: u32, max_bytes: usize) -> Page {
         self.page_of(
             |key, _| key.starts_with(prefix) && &key[..] > after,
             &Selection { limit, max_bytes, ..Selection::default() },
         )
     }
 
-    pub(in super::super) fn page(&self, selection: &Selection) -> Page {
+    pub(crate) fn page(&self, selection: &Selection) -> Page {
         let Selection { range, created, modified, .. } = selection;
         let is_between = |revision: Revision, bounds: &Revisions| {
             revision >= bounds.min.unwrap_or(Revision::new(0))

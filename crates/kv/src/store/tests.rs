@@ -1,10 +1,13 @@
+use lograft_types::level;
 use proptest::prelude::*;
 
 use super::model::Model;
 use super::*;
 use crate::Page;
+use crate::command::{Command, CommandError};
+use crate::effect::{Effect, Outcome};
+use crate::store::apply::ApplyError;
 use crate::testing::history;
-use lograft_types::level;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

@@ -3,6 +3,8 @@
 use lograft_types::LogIndex;
 
 use super::*;
+use crate::effect::Refusal;
+use crate::store::Store;
 use crate::{Command, Effect, OpEffect, Outcome, TxnEffect};
 
 fn bytes(text: &str) -> Bytes {

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use lograft_types::level;
 use proptest::prelude::*;
 
-use bytes::Bytes;
-
-use super::super::Command;
 use super::*;
-use lograft_types::level;
+use crate::Command;
 
 fn all_lines(store: &Store) -> Vec<u8> {
     let mut lines = store.lines();
@@ -199,7 +198,7 @@ fn an_unknown_type_of_line_is_said() {
 
 #[test]
 fn the_state_hash_is_what_the_documentation_says() {
-    let page = include_str!("../../../../docs/FORMAT.md");
+    let page = include_str!("../../../../../docs/FORMAT.md");
     let section = page.split("### The state hash").nth(1).and_then(|rest| rest.split("###").next()).unwrap();
     let mut rows = section.lines().filter_map(|line| line.strip_prefix("    "));
     let hash_of = |lines: &str| {

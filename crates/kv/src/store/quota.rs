@@ -6,56 +6,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
-use super::access::{Access, contains, is_zero, joined, owner_id};
-use super::effect::Refusal;
-use super::txn::Op;
-use super::{KeyRange, Role, Store, Txn, Usage};
-
-/// What a role can have a quota of.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct Resources {
-    /// The keys that the role may write.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub keys: u64,
-    /// The bytes of these keys and their values.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub bytes: u64,
-    /// The leases of the role's users.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub leases: u64,
-    /// The watches of the role's users, on each node. A node counts them by itself.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub watches: u64,
-}
-
-impl Resources {
-    /// Whether there is none of them.
-    pub fn is_nothing(&self) -> bool {
-        *self == Self::default()
-    }
-
-    /// All of them by name.
-    pub const fn parts(self) -> [(&'static str, u64); 4] {
-        [("keys", self.keys), ("bytes", self.bytes), ("leases", self.leases), ("watches", self.watches)]
-    }
-}
-
-/// The roles with a quota, by name.
-#[derive(Debug, Default)]
-pub(super) struct Quotas(BTreeMap<String, Quota>);
-
-/// What is to be known of a role to judge a command.
-#[derive(Debug)]
-struct Quota {
-    most: Resources,
-    /// The keys that its users may write: ranges in order, none of which touches another one.
-    writable: Vec<KeyRange>,
-    /// Its users, as leases name them.
-    owners: Vec<u64>,
-}
+use super::Store;
+use crate::access::Resources;
+use crate::effect::Refusal;
+use crate::guard::Quota;
+use crate::ordered_map::Usage;
+use crate::selection::{KeyRange, contains, joined};
+use crate::txn::{Op, Txn};
 
 /// What a command would set and remove.
 #[derive(Debug, Default)]
@@ -67,34 +25,13 @@ pub(super) struct Growth<'c> {
     leases: u64,
 }
 
-impl Quotas {
-    pub(super) fn of(access: &Access) -> Self {
-        let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_nothing());
-        let quota = |(name, role): (&String, &Role)| {
-            (name.clone(), Quota { most: role.quota, writable: role.writable(), owners: Vec::new() })
-        };
-        let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
-        if !quotas.is_empty() {
-            for (name, user) in &access.users {
-                let owner = owner_id(name);
-                for role in &user.roles {
-                    if let Some(quota) = quotas.get_mut(role) {
-                        quota.owners.push(owner);
-                    }
-                }
-            }
-        }
-        Self(quotas)
-    }
-}
-
 impl Quota {
     fn usage(&self, store: &Store) -> Usage {
         self.writable.iter().map(|range| store.usage(range)).sum()
     }
 
     fn leases(&self, store: &Store) -> u64 {
-        self.owners.iter().map(|owner| store.beside().leases.count_of(*owner)).sum()
+        self.owners.iter().map(|owner| store.leases.count_of(*owner)).sum()
     }
 
     /// What would be exceeded, with its quota. Adds to `work` what it has looked at.
@@ -198,7 +135,7 @@ impl<'c> Growth<'c> {
 impl Store {
     /// What there is of what a role has a quota of, but for watches. All 0 if it has none.
     pub fn resources_of(&self, role: &str) -> Resources {
-        let Some(quota) = self.beside().guard.quotas().0.get(role) else { return Resources::default() };
+        let Some(quota) = self.guard.quotas().get(role) else { return Resources::default() };
         let Usage { keys, bytes } = quota.usage(self);
         Resources { keys, bytes, leases: quota.leases(self), watches: 0 }
     }
@@ -209,10 +146,10 @@ impl Store {
         user: Option<&str>,
         growth: impl FnOnce() -> Growth<'c>,
     ) -> (Option<Refusal>, usize) {
-        let quotas = self.beside().guard.quotas();
+        let quotas = self.guard.quotas();
         let roles =
             user.zip(self.guard()).and_then(|(user, access)| access.users.get(user)).map(|user| &user.roles);
-        let quotas = roles.into_iter().flatten().filter_map(|role| quotas.0.get_key_value(role));
+        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, quotas.get(role)?)));
         let mut quotas = quotas.peekable();
         if quotas.peek().is_none() {
             return (None, 0);

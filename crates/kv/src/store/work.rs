@@ -4,8 +4,10 @@
 
 use bytes::Bytes;
 
-use super::txn::{Compare, Compared, Op};
-use super::{Command, KeyRange, MAX_TOUCHED_KEYS, Store, Txn};
+use super::Store;
+use crate::command::Command;
+use crate::selection::KeyRange;
+use crate::txn::{Compare, Compared, MAX_TOUCHED_KEYS, Op, Txn};
 
 /// To compare so many bytes of a value takes as long as to pass over a key.
 const COMPARED_BYTES: usize = 4096;
@@ -66,14 +68,14 @@ impl Store {
                 return touched > keys;
             }
         }
-        touched > keys || self.beside().deletions.count_due(touched, keys + 1) > keys
+        touched > keys || self.deletions.count_due(touched, keys + 1) > keys
     }
 
     /// How many keys a command may concern: at least `most`, if it is more.
     fn touches(&self, command: &Command, most: usize) -> usize {
         match command {
-            Command::Forget { through } => self.beside().deletions.count_until(*through, most),
-            Command::Revoke { lease, .. } => self.beside().leases.count_keys(*lease),
+            Command::Forget { through } => self.deletions.count_until(*through, most),
+            Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
             Command::Txn(txn) => self.touches_by(txn, most),
             _ => 0,
         }

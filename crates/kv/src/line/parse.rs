@@ -1,4 +1,4 @@
-//! One line: how it is written, and how it is read.
+//! How a line is read.
 
 use std::sync::Arc;
 
@@ -8,181 +8,82 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::Deserialize;
 
-use super::{LineError, Place};
-use crate::Versioned;
-use crate::json::{Field, Text, needs_escape};
+use super::{Line, NEVER, OwnedLine};
+use crate::access::Access;
+use crate::effect::Versioned;
+use crate::json::{Text, needs_escape};
+use crate::lease::{Label, Lease};
 use crate::ordered_map::Key;
-use crate::requests::{Done, NEVER};
-use crate::{Access, Label, Lease};
 
-/// A line: borrowed from a store to be written, or as it was read.
-#[derive(Clone, Debug)]
-pub(crate) enum Line<K, V, R, A> {
-    /// Who may do what.
-    Access(A),
-    /// Deletions up to this revision are forgotten.
-    Forgotten(Revision),
-    /// A key was deleted at this revision.
-    Deletion(K, Revision),
-    /// A lease.
-    Lease(LeaseId, Lease),
-    /// Requests up to this revision are forgotten.
-    ForgottenRequests(Revision),
-    /// A request that was carried out.
-    Request(R),
-    /// A key and its value.
-    Pair(K, V),
+/// Why a block of lines is not a part of a store.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LineError {
+    /// A newer version wrote it.
+    #[error("line {line}: unknown type of line {name:?}")]
+    UnknownType {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// The name of its first field.
+        name: String,
+    },
+    /// A newer version wrote it: the type of the line is known, but not all that it says.
+    #[error("line {line}: {reason}")]
+    UnknownField {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// What is unknown.
+        reason: String,
+    },
+    /// Not a line of a store, or not spelled as this program spells it.
+    #[error("line {line}: {reason}")]
+    Malformed {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The lines of a block do not rise strictly.
+    #[error("line {line}: the key is not above the one before it")]
+    OutOfOrder {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+    },
+    /// The first key of a block is not above the last one of the block before it.
+    #[error("a block begins with a key that is not above the last one of the block before it")]
+    BlocksOutOfOrder,
+    /// A key was changed after the store's revision.
+    #[error("a key has mod_revision {found}, but the store is at revision {revision}")]
+    Revision {
+        /// The key's.
+        found: Revision,
+        /// The store's.
+        revision: Revision,
+    },
+    /// There are too many deletions, or some that the store has forgotten.
+    #[error("no store remembers these {found} deletions")]
+    Deletions {
+        /// How many lines there are.
+        found: usize,
+    },
+    /// Two requests have the same id, or there are too many.
+    #[error("no store remembers these {found} requests")]
+    Requests {
+        /// How many there are up to the first that does not fit.
+        found: usize,
+    },
+    /// A key is attached to a lease that does not exist.
+    #[error("a key is attached to lease {lease}, which does not exist")]
+    NoLease {
+        /// The lease.
+        lease: LeaseId,
+    },
 }
 
-/// A line as it was read.
-pub(crate) type OwnedLine = Line<Key, Versioned, Done, Access>;
-
-/// A line of a store.
-pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a Versioned, &'a Done, &'a Access>;
-
-impl OwnedLine {
-    pub(super) fn borrowed(&self) -> BorrowedLine<'_> {
-        match self {
-            Self::Access(access) => Line::Access(access),
-            Self::Forgotten(revision) => Line::Forgotten(*revision),
-            Self::Deletion(key, revision) => Line::Deletion(key, *revision),
-            Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
-            Self::ForgottenRequests(revision) => Line::ForgottenRequests(*revision),
-            Self::Request(done) => Line::Request(done),
-            Self::Pair(key, versioned) => Line::Pair(key, versioned),
-        }
+impl LineError {
+    /// Whether the lines are those of a newer version, if a checksum shows that they are as they were written.
+    pub const fn is_newer(&self) -> bool {
+        matches!(self, Self::UnknownType { .. } | Self::UnknownField { .. })
     }
-}
-
-impl<'a> BorrowedLine<'a> {
-    pub(super) fn place(&self) -> Place<&'a [u8]> {
-        match self {
-            Self::Access(_) => Place::Access,
-            Self::Forgotten(_) => Place::Forgotten,
-            Self::Deletion(key, _) => Place::Deletion(key),
-            Self::Lease(id, _) => Place::Lease(*id),
-            Self::ForgottenRequests(_) => Place::ForgottenRequests,
-            Self::Request(done) => Place::Request(done.index),
-            Self::Pair(key, _) => Place::Pair(key),
-        }
-    }
-
-    /// When the store had what it says; 0 for a lease, and for who may do what.
-    pub(super) fn revision(&self) -> Revision {
-        match self {
-            Self::Forgotten(revision) | Self::Deletion(_, revision) | Self::ForgottenRequests(revision) => {
-                *revision
-            }
-            Self::Request(done) => done.revision,
-            Self::Lease(..) | Self::Access(_) => Revision::new(0),
-            Self::Pair(_, versioned) => versioned.mod_revision,
-        }
-    }
-
-    pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
-        match self {
-            Self::Access(access) => {
-                out.extend_from_slice(b"{\"access\":");
-                serde_json::to_writer(&mut *out, access).expect("a vector takes everything");
-            }
-            Self::Forgotten(revision) => append_number("{\"forgotten\":", revision.get(), out),
-            Self::Deletion(key, revision) => {
-                out.push(b'{');
-                Field::new("deleted", key).append_to(out);
-                append_number(",\"revision\":", revision.get(), out);
-            }
-            Self::Lease(id, lease) => {
-                append_number("{\"lease\":", id.get(), out);
-                append_number(",\"granted\":", lease.granted.get(), out);
-                append_number(",\"ttl_ms\":", lease.ttl_ms, out);
-                append_number(",\"left_ms\":", lease.left_ms, out);
-                if lease.owner != 0 {
-                    append_number(",\"owner\":", lease.owner, out);
-                }
-                if let Some(label) = &lease.label {
-                    out.extend_from_slice(b",\"label\":");
-                    serde_json::to_writer(&mut *out, &**label).expect("a vector takes everything");
-                }
-            }
-            Self::ForgottenRequests(revision) => {
-                append_number("{\"forgotten_requests\":", revision.get(), out);
-            }
-            Self::Request(done) => {
-                serde_json::to_writer(&mut *out, done).expect("a vector takes everything");
-                out.pop();
-            }
-            Self::Pair(key, versioned) => {
-                out.push(b'{');
-                Field::new("key", key).append_to(out);
-                out.push(b',');
-                Field::new("value", &versioned.value).append_to(out);
-                append_number(",\"create_revision\":", versioned.create_revision.get(), out);
-                append_number(",\"mod_revision\":", versioned.mod_revision.get(), out);
-                append_number(",\"version\":", versioned.version, out);
-                if versioned.lease != LeaseId::NONE {
-                    append_number(",\"lease\":", versioned.lease.get(), out);
-                }
-            }
-        }
-        out.extend_from_slice(b"}\n");
-    }
-}
-
-/// The length of a key's line in bytes, with its newline.
-pub(crate) fn line_bytes(key: &[u8], versioned: &Versioned) -> u64 {
-    let names = r#"{,,"create_revision":,"mod_revision":,"version":}"#.len() + "\n".len();
-    let fields = Field::new("key", key).encoded_len() + Field::new("value", &versioned.value).encoded_len();
-    let numbers = [versioned.create_revision.get(), versioned.mod_revision.get(), versioned.version];
-    let lease = match versioned.lease {
-        LeaseId::NONE => 0,
-        lease => r#","lease":"#.len() as u64 + digits(lease.get()),
-    };
-    (names + fields) as u64 + numbers.into_iter().map(digits).sum::<u64>() + lease
-}
-
-/// The same for a lease.
-pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
-    let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
-    let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
-    let owner = match lease.owner {
-        0 => 0,
-        owner => r#","owner":"#.len() as u64 + digits(owner),
-    };
-    let label = lease.label.as_ref().map_or(0, |label| {
-        let label = serde_json::to_vec(&**label).expect("a vector takes everything");
-        (r#","label":"#.len() + label.len()) as u64
-    });
-    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + owner + label
-}
-
-/// The same for a deletion.
-pub(crate) fn deletion_line_bytes(key: &[u8], revision: Revision) -> u64 {
-    let names = r#"{,"revision":}"#.len() + "\n".len();
-    (names + Field::new("deleted", key).encoded_len()) as u64 + digits(revision.get())
-}
-
-/// The same for the revision up to which deletions are forgotten.
-pub(crate) fn forgotten_line_bytes(revision: Revision) -> u64 {
-    (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
-}
-
-fn digits(number: u64) -> u64 {
-    u64::from(number.checked_ilog10().unwrap_or(0) + 1)
-}
-
-fn append_number(name: &str, mut number: u64, out: &mut Vec<u8>) {
-    out.extend_from_slice(name.as_bytes());
-    let mut digits = [0; 20];
-    let mut start = digits.len();
-    loop {
-        start -= 1;
-        digits[start] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
-    out.extend_from_slice(&digits[start..]);
 }
 
 /// A line, and its length in bytes.
@@ -192,7 +93,7 @@ type Parsed = (OwnedLine, usize);
 ///
 /// # Errors
 /// If it is not exactly as [`Line::append_to`] writes it.
-pub(super) fn parse_line(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
+pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
     parse_plain(lines).map_or_else(|| parse_any(lines, number), Ok)
 }
 

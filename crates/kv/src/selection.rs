@@ -1,15 +1,9 @@
-//! Reading many keys: which ones, in which order, and as pages.
-//!
-//! Caveat: a page in the order of revisions or versions, and one with bounds on them, look at every key of the range; see
-//! [`Selection::is_search`].
-
-use std::ops::Bound;
+//! Which keys to read, in which order, and how many.
 
 use bytes::Bytes;
 use lograft_types::Revision;
 
-use super::effect::{KeyValue, Versioned};
-use super::{Store, Usage};
+use crate::effect::{KeyValue, Page, Versioned};
 
 /// The keys from `start` on, up to but not including `end`. The default has all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -66,7 +60,7 @@ impl KeyRange {
     }
 
     /// Whether all keys of another range are in it.
-    pub(super) fn covers(&self, other: &Self) -> bool {
+    pub(crate) fn covers(&self, other: &Self) -> bool {
         let ends_later = |end: &Bytes| other.end.as_ref().is_some_and(|other| other <= end);
         self.start <= other.start && self.end.as_ref().is_none_or(ends_later)
     }
@@ -128,18 +122,6 @@ pub enum Sort {
     ModRevision,
 }
 
-/// One page of keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Page {
-    /// The keys.
-    pub items: Vec<KeyValue>,
-    /// Whether there are more keys after these.
-    pub more: bool,
-    /// If the keys are only counted: how many there are.
-    pub count: Option<u64>,
-}
-
 impl Selection {
     /// Whether it counts as a look at every key of the range, however small the page is. The same in every version, for ever:
     /// nodes that disagreed about how much a transaction may look at would diverge.
@@ -153,16 +135,16 @@ impl Selection {
     }
 
     /// Whether it has bounds on revisions.
-    fn has_bounds(&self) -> bool {
+    pub(crate) fn has_bounds(&self) -> bool {
         [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
     }
 
-    fn has(&self, stored: &Versioned) -> bool {
+    pub(crate) fn has(&self, stored: &Versioned) -> bool {
         self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
     }
 
     /// The first of these keys, as many as fit into a page.
-    fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a Versioned)>) -> Page {
+    pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a Versioned)>) -> Page {
         let mut page = Page::default();
         let mut page_bytes = 0_usize;
         for (key, stored) in found {
@@ -182,13 +164,6 @@ impl Selection {
     }
 }
 
-impl Page {
-    /// The bytes of its keys and values.
-    pub fn size_bytes(&self) -> usize {
-        self.items.iter().map(KeyValue::size_bytes).sum()
-    }
-}
-
 impl Revisions {
     /// Whether a revision is between the bounds.
     pub fn contains(&self, revision: Revision) -> bool {
@@ -196,80 +171,23 @@ impl Revisions {
     }
 }
 
-impl Store {
-    /// How many keys are in a range, and how large they are. O(log n).
-    pub fn usage(&self, range: &KeyRange) -> Usage {
-        self.map().usage(&range.start, range.end.as_deref())
-    }
-
-    /// How many keys are in a range. O(log n).
-    pub(super) fn count_in(&self, range: &KeyRange) -> usize {
-        usize::try_from(self.usage(range).keys).expect("they are in memory")
-    }
-
-    /// The keys of a range with their values, in bytewise order.
-    pub fn range<'a>(
-        &'a self,
-        range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
-        let end = range.end.clone();
-        let from_start = self.map().range_from(Bound::Included(&range.start));
-        let in_range = from_start.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
-        in_range.map(|(key, stored)| (key, stored.versioned()))
-    }
-
-    /// The keys of a range that were set after a revision, in bytewise order. Passes over most of the others without
-    /// looking at them.
-    pub(super) fn changed_after<'a>(
-        &'a self,
-        known: Revision,
-        range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
-        let end = range.end.clone();
-        let newer = self.map().range_since(Bound::Included(&range.start), known.next());
-        let in_range = newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
-        let stored = in_range.map(|(key, stored)| (key, stored.versioned()));
-        stored.filter(move |(_, stored)| stored.mod_revision > known)
-    }
-
-    /// The keys of a range in reverse order.
-    fn range_reversed<'a>(
-        &'a self,
-        range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
-        let start = range.start.clone();
-        let from_end = self.map().reversed_before(range.end.as_deref());
-        let in_range = from_end.take_while(move |(key, _)| *key >= &start[..]);
-        in_range.map(|(key, stored)| (key, stored.versioned()))
-    }
-
-    /// The first keys of a selection, or their count. Without values, only the keys count towards the limit on bytes.
-    pub fn page(&self, selection: &Selection) -> Page {
-        let is_selected = |(_, stored): &(&[u8], &Versioned)| selection.has(stored);
-        let found = || self.range(&selection.range).filter(is_selected);
-        if selection.is_plain_count() {
-            return Page { count: Some(self.usage(&selection.range).keys), ..Page::default() };
+/// The keys of all these ranges: ranges in order, none of which touches another one.
+pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+    ranges.dedup_by(|next, range| {
+        let is_joined = range.end.as_ref().is_none_or(|end| next.start <= *end);
+        if is_joined {
+            range.end = range.end.take().zip(next.end.take()).map(|(end, other)| end.max(other));
         }
-        if selection.count_only {
-            return Page { count: Some(found().count() as u64), ..Page::default() };
-        }
-        let place: fn(&Versioned) -> u64 = match selection.sort {
-            Sort::Key if selection.reverse => {
-                return selection.page(self.range_reversed(&selection.range).filter(is_selected));
-            }
-            Sort::Key => return selection.page(found()),
-            Sort::Version => |stored| stored.version,
-            Sort::CreateRevision => |stored| stored.create_revision.get(),
-            Sort::ModRevision => |stored| stored.mod_revision.get(),
-        };
-        let mut found: Vec<_> = found().collect();
-        // Stable: equal ones stay in the order of their keys.
-        found.sort_by_key(|(_, stored)| place(stored));
-        if selection.reverse {
-            found.reverse();
-        }
-        selection.page(found.into_iter())
-    }
+        is_joined
+    });
+    ranges
+}
+
+/// Whether one of these ranges, which are in order, contains a key.
+pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
+    let after = ranges.partition_point(|range| *range.start <= *key);
+    after.checked_sub(1).is_some_and(|at| ranges[at].contains(key))
 }
 
 #[cfg(test)]

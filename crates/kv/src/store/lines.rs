@@ -15,7 +15,7 @@
 //!   has neither. Requests are forgotten in the same way. A key without a lease names none, and a lease without an owner
 //!   neither.
 //! - The lines depend only on the state: it has the same lines on every node, whatever entries led to it. So the reader
-//!   accepts exactly one spelling; see `lines/line.rs`.
+//!   accepts exactly one spelling; see `line/parse.rs`.
 //! - A line's first field is its type. An unknown type is an error: it holds state of a newer version, and a node
 //!   that dropped it would differ from the others.
 //!
@@ -24,152 +24,25 @@
 //!
 //! Caveat: the sizes of keys and values are not limited here.
 
-mod line;
-
 use std::ops::Bound;
 use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
-use super::access::Guard;
-use super::beside::Beside;
-use super::ordered_map::Key;
-use super::requests::{self, MAX_REQUESTS};
-use super::state_hash::state_hash;
-use super::store::{Pair, Stored};
-use super::{OrderedMap, Store};
-use line::parse_line;
-
-pub(super) use line::{
-    BorrowedLine, Line, OwnedLine, deletion_line_bytes, forgotten_line_bytes, lease_line_bytes, line_bytes,
-};
+use super::{Pair, Store, Stored};
+use crate::guard::Guard;
+use crate::line::parse::{LineError, parse_line};
+use crate::line::{BorrowedLine, Line, NEVER, OwnedLine, Place};
+use crate::ordered_map::{Key, OrderedMap};
+use crate::requests::MAX_REQUESTS;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
 
-/// Why a block of lines is not a part of a store.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LineError {
-    /// A newer version wrote it.
-    #[error("line {line}: unknown type of line {name:?}")]
-    UnknownType {
-        /// The line's number in its block, counted from 1.
-        line: u64,
-        /// The name of its first field.
-        name: String,
-    },
-    /// A newer version wrote it: the type of the line is known, but not all that it says.
-    #[error("line {line}: {reason}")]
-    UnknownField {
-        /// The line's number in its block, counted from 1.
-        line: u64,
-        /// What is unknown.
-        reason: String,
-    },
-    /// Not a line of a store, or not spelled as this program spells it.
-    #[error("line {line}: {reason}")]
-    Malformed {
-        /// The line's number in its block, counted from 1.
-        line: u64,
-        /// What is wrong.
-        reason: String,
-    },
-    /// The lines of a block do not rise strictly.
-    #[error("line {line}: the key is not above the one before it")]
-    OutOfOrder {
-        /// The line's number in its block, counted from 1.
-        line: u64,
-    },
-    /// The first key of a block is not above the last one of the block before it.
-    #[error("a block begins with a key that is not above the last one of the block before it")]
-    BlocksOutOfOrder,
-    /// A key was changed after the store's revision.
-    #[error("a key has mod_revision {found}, but the store is at revision {revision}")]
-    Revision {
-        /// The key's.
-        found: Revision,
-        /// The store's.
-        revision: Revision,
-    },
-    /// There are too many deletions, or some that the store has forgotten.
-    #[error("no store remembers these {found} deletions")]
-    Deletions {
-        /// How many lines there are.
-        found: usize,
-    },
-    /// Two requests have the same id, or there are too many.
-    #[error("no store remembers these {found} requests")]
-    Requests {
-        /// How many there are up to the first that does not fit.
-        found: usize,
-    },
-    /// A key is attached to a lease that does not exist.
-    #[error("a key is attached to lease {lease}, which does not exist")]
-    NoLease {
-        /// The lease.
-        lease: LeaseId,
-    },
-}
-
-impl LineError {
-    /// Whether the lines are those of a newer version, if a checksum shows that they are as they were written.
-    pub const fn is_newer(&self) -> bool {
-        matches!(self, Self::UnknownType { .. } | Self::UnknownField { .. })
-    }
-}
-
-/// Where a line belongs among all others: the lines of a store rise strictly.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place<K> {
-    /// Who may do what.
-    Access,
-    /// Up to which revision deletions are forgotten.
-    Forgotten,
-    /// A deleted key.
-    Deletion(K),
-    /// A lease.
-    Lease(LeaseId),
-    /// Up to which revision requests are forgotten.
-    ForgottenRequests,
-    /// A request.
-    Request(LogIndex),
-    /// A key and its value.
-    Pair(K),
-}
-
-impl Place<Key> {
-    fn borrowed(&self) -> Place<&[u8]> {
-        match self {
-            Self::Access => Place::Access,
-            Self::Forgotten => Place::Forgotten,
-            Self::Deletion(key) => Place::Deletion(key),
-            Self::Lease(id) => Place::Lease(*id),
-            Self::ForgottenRequests => Place::ForgottenRequests,
-            Self::Request(index) => Place::Request(*index),
-            Self::Pair(key) => Place::Pair(key),
-        }
-    }
-}
-
-impl Place<&[u8]> {
-    fn owned(&self) -> Place<Key> {
-        match *self {
-            Self::Access => Place::Access,
-            Self::Forgotten => Place::Forgotten,
-            Self::Deletion(key) => Place::Deletion(key.into()),
-            Self::Lease(id) => Place::Lease(id),
-            Self::ForgottenRequests => Place::ForgottenRequests,
-            Self::Request(index) => Place::Request(index),
-            Self::Pair(key) => Place::Pair(key.into()),
-        }
-    }
-}
-
 /// The lines of a store as it was when [`Store::lines`] was called, a chunk at a time.
 #[derive(Clone, Debug)]
 pub struct StoreLines {
-    beside: Beside,
-    map: OrderedMap<Arc<Stored>>,
+    store: Store,
     /// The last line given.
     last: Option<Place<Key>>,
 }
@@ -198,7 +71,7 @@ impl StoreLines {
 
     /// The lines that were not given yet.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
-        let Beside { deletions, leases, requests, guard } = &self.beside;
+        let Store { map, deletions, leases, requests, guard, .. } = &self.store;
         let last = self.last.as_ref();
         // Where each kind begins; `None`: all of that kind were given.
         let (deletion, lease, request, pair) = match last {
@@ -222,11 +95,11 @@ impl StoreLines {
         let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
         let is_before_requests = last.is_none_or(|last| *last < Place::ForgottenRequests);
         let forgotten_requests = Some(requests.forgotten())
-            .filter(|forgotten| is_before_requests && *forgotten != requests::NEVER)
+            .filter(|forgotten| is_before_requests && *forgotten != NEVER)
             .map(Line::ForgottenRequests);
         let requests = request.into_iter().flat_map(|after| requests.after(after));
         let requests = requests.map(Line::Request);
-        let pairs = self.map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
+        let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
         access
             .into_iter()
             .chain(forgotten)
@@ -242,7 +115,7 @@ impl StoreLines {
 #[derive(Debug, Default)]
 pub struct StoreBlock {
     /// Everything but the pairs.
-    beside: Vec<OwnedLine>,
+    others: Vec<OwnedLine>,
     pairs: Vec<Pair>,
     /// Of the pairs: the keys that are attached to a lease.
     attached: Vec<(LeaseId, Key)>,
@@ -257,13 +130,12 @@ pub struct StoreBlock {
 impl Store {
     /// The lines of the store as it is now. O(1): they come from a clone.
     pub fn lines(&self) -> StoreLines {
-        StoreLines { beside: self.beside().clone(), map: self.map().clone(), last: None }
+        StoreLines { store: self.clone(), last: None }
     }
 
     /// The feature level that a reader of [`Self::lines`] needs; 0 if every version that has leases can read them. O(1).
     pub fn needed_level(&self) -> u32 {
-        let Beside { leases, guard, .. } = self.beside();
-        leases.needed_level().max(guard.needed_level())
+        self.leases.needed_level().max(self.guard.needed_level())
     }
 
     /// Puts a store together from its blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are as
@@ -284,8 +156,7 @@ impl Store {
         let pairs: Vec<Vec<Pair>> = blocks.collect::<Result<_, LineError>>()?;
         let map = OrderedMap::from_sorted(pairs.into_iter().flatten());
         let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
-        let (hash_sum, size_bytes) = (check.hash_sum, check.size_bytes);
-        Ok(Self::from_parts(map, check.beside(revision)?, applied, revision, hash_sum, size_bytes))
+        Ok(Self { map, applied, ..check.finish(revision)? })
     }
 }
 
@@ -308,7 +179,7 @@ impl StoreBlock {
             }
             block.newest = block.newest.max(Some(line.borrowed().revision()));
             let Line::Pair(key, versioned) = line else {
-                block.beside.push(line);
+                block.others.push(line);
                 continue;
             };
             if versioned.lease != LeaseId::NONE {
@@ -334,12 +205,12 @@ impl StoreBlock {
 
     fn first(&self) -> Option<Place<&[u8]>> {
         let pair = || self.pairs.first().map(|(key, _)| Place::Pair(&**key));
-        self.beside.first().map(|line| line.borrowed().place()).or_else(pair)
+        self.others.first().map(|line| line.borrowed().place()).or_else(pair)
     }
 
     fn last(&self) -> Option<Place<&[u8]>> {
         let pair = self.pairs.last().map(|(key, _)| Place::Pair(&**key));
-        pair.or_else(|| self.beside.last().map(|line| line.borrowed().place()))
+        pair.or_else(|| self.others.last().map(|line| line.borrowed().place()))
     }
 
     /// Takes everything but the pairs out of it, to be checked with that of the other blocks.
@@ -348,7 +219,7 @@ impl StoreBlock {
             first: self.first().map(|first| first.owned()),
             last: self.last().map(|last| last.owned()),
             newest: self.newest,
-            beside: std::mem::take(&mut self.beside),
+            others: std::mem::take(&mut self.others),
             attached: std::mem::take(&mut self.attached),
             hash_sum: self.hash_sum,
             size_bytes: self.size_bytes,
@@ -363,7 +234,7 @@ pub struct BlockCheck {
     first: Option<Place<Key>>,
     last: Option<Place<Key>>,
     newest: Option<Revision>,
-    beside: Vec<OwnedLine>,
+    others: Vec<OwnedLine>,
     attached: Vec<(LeaseId, Key)>,
     hash_sum: u128,
     size_bytes: u64,
@@ -382,13 +253,12 @@ impl BlockCheck {
 pub struct StoreCheck {
     last: Option<Place<Key>>,
     newest: Option<Revision>,
-    beside: Beside,
-    /// Whether `beside` is to become a store's. A check can do without the requests, which may be as large as the keys.
+    /// What the lines so far add up to, without the pairs.
+    store: Store,
+    /// Whether `store` is to be used. A check can do without the requests, which may be as large as the keys.
     keeps_requests: bool,
     /// How many deletions there were.
     deletions: usize,
-    hash_sum: u128,
-    size_bytes: u64,
     keys: u64,
 }
 
@@ -405,35 +275,35 @@ impl StoreCheck {
         }
         self.last = next.last.or(self.last.take());
         self.newest = self.newest.max(next.newest);
-        self.hash_sum = self.hash_sum.wrapping_add(next.hash_sum);
-        self.size_bytes += next.size_bytes;
+        self.store.hash_sum = self.store.hash_sum.wrapping_add(next.hash_sum);
+        self.store.size_bytes += next.size_bytes;
         self.keys += next.keys;
-        next.beside.into_iter().try_for_each(|line| self.add_beside(line))?;
+        next.others.into_iter().try_for_each(|line| self.add_line(line))?;
         // The leases came before the keys.
         for (lease, key) in next.attached {
-            if self.beside.leases.get(lease).is_none() {
+            if self.store.leases.get(lease).is_none() {
                 return Err(LineError::NoLease { lease });
             }
-            self.beside.leases.move_key(&key, LeaseId::NONE, lease);
+            self.store.leases.move_key(&key, LeaseId::NONE, lease);
         }
         Ok(())
     }
 
-    fn add_beside(&mut self, line: OwnedLine) -> Result<(), LineError> {
-        let beside = &mut self.beside;
+    fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
+        let store = &mut self.store;
         match line {
-            Line::Access(access) => beside.guard = Guard::new(access),
-            Line::Forgotten(forgotten) => beside.deletions.begin(forgotten),
+            Line::Access(access) => store.guard = Guard::new(access),
+            Line::Forgotten(forgotten) => store.deletions.begin(forgotten),
             Line::Deletion(key, revision) => {
-                beside.deletions.remember(&key, revision);
+                store.deletions.remember(&key, revision);
                 self.deletions += 1;
             }
-            Line::Lease(id, lease) => beside.leases.put(id, lease),
-            Line::ForgottenRequests(forgotten) => beside.requests.set_forgotten(forgotten),
+            Line::Lease(id, lease) => store.leases.put(id, lease),
+            Line::ForgottenRequests(forgotten) => store.requests.set_forgotten(forgotten),
             Line::Request(done) => {
-                let requests = &mut beside.requests;
+                let requests = &mut store.requests;
                 let is_new = if self.keeps_requests { requests.add(done) } else { requests.tally(&done) };
-                let found = beside.requests.len();
+                let found = store.requests.len();
                 if !is_new || found > MAX_REQUESTS {
                     return Err(LineError::Requests { found });
                 }
@@ -453,19 +323,18 @@ impl StoreCheck {
     /// # Errors
     /// If a key was changed after that revision, or if no store has these lines beside its keys.
     pub fn state_hash(self, revision: Revision) -> Result<u128, LineError> {
-        let hash_sum = self.hash_sum;
-        Ok(state_hash(hash_sum.wrapping_add(self.beside(revision)?.hash_sum()), revision))
+        Ok(self.finish(revision)?.state_hash())
     }
 
-    /// What a store at this revision has beside its map.
-    fn beside(self, revision: Revision) -> Result<Beside, LineError> {
+    /// The store at this revision, without its pairs.
+    fn finish(self, revision: Revision) -> Result<Store, LineError> {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });
         }
-        if self.beside.deletions.len() != self.deletions {
+        if self.store.deletions.len() != self.deletions {
             return Err(LineError::Deletions { found: self.deletions });
         }
-        Ok(self.beside)
+        Ok(Store { revision, ..self.store })
     }
 }
 

@@ -4,6 +4,7 @@ use lograft_types::LogIndex;
 
 use super::*;
 use crate::Command;
+use crate::store::Store;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())

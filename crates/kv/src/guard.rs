@@ -1,0 +1,113 @@
+//! The roles and users of a store, with what is derived from them once for each change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use twox_hash::XxHash3_128;
+
+use crate::access::{Access, AccessChange, MAX_ACCESS_BYTES, Resources, Role, owner_id};
+use crate::effect::Refusal;
+use crate::line::{BorrowedLine, Line};
+use crate::selection::KeyRange;
+
+/// The access of a store. Cloning is O(1).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Guard {
+    access: Arc<Access>,
+    /// Of its line; 0 if there is none.
+    hash: u128,
+    /// At most [`MAX_ACCESS_BYTES`], unless it is refused.
+    size_bytes: u32,
+    /// See [`Access::needed_level`].
+    needed_level: u32,
+    quotas: Arc<Quotas>,
+}
+
+impl Guard {
+    pub(crate) fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    pub(crate) const fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
+    pub(crate) const fn hash(&self) -> u128 {
+        self.hash
+    }
+
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.size_bytes as u64
+    }
+
+    pub(crate) const fn needed_level(&self) -> u32 {
+        self.needed_level
+    }
+
+    /// What its line says, if it has one: a store without any roles and users has none.
+    pub(crate) fn line(&self) -> Option<&Access> {
+        (*self.access != Access::default()).then_some(&*self.access)
+    }
+
+    pub(crate) fn new(access: Access) -> Self {
+        let needed_level = access.needed_level();
+        let quotas = Arc::new(Quotas::of(&access));
+        let mut guard = Self { access: Arc::new(access), hash: 0, size_bytes: 0, needed_level, quotas };
+        if let Some(access) = guard.line() {
+            let (line, mut bytes): (BorrowedLine<'_>, _) = (Line::Access(access), Vec::new());
+            line.append_to(&mut bytes);
+            guard.hash = XxHash3_128::oneshot(&bytes);
+            guard.size_bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        }
+        guard
+    }
+
+    /// This with a change.
+    ///
+    /// # Errors
+    /// Why the change is refused.
+    pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
+        let changed = Self::new(Access::clone(&self.access).with(change)?);
+        if changed.size_bytes() > MAX_ACCESS_BYTES { Err(Refusal::AccessFull) } else { Ok(changed) }
+    }
+}
+
+/// The roles with a quota, by name.
+#[derive(Debug, Default)]
+pub(crate) struct Quotas(BTreeMap<String, Quota>);
+
+/// What is to be known of a role to judge a command.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    pub(crate) most: Resources,
+    /// The keys that its users may write: ranges in order, none of which touches another one.
+    pub(crate) writable: Vec<KeyRange>,
+    /// Its users, as leases name them.
+    pub(crate) owners: Vec<u64>,
+}
+
+impl Quotas {
+    pub(crate) fn of(access: &Access) -> Self {
+        let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_nothing());
+        let quota = |(name, role): (&String, &Role)| {
+            (name.clone(), Quota { most: role.quota, writable: role.writable(), owners: Vec::new() })
+        };
+        let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
+        if !quotas.is_empty() {
+            for (name, user) in &access.users {
+                let owner = owner_id(name);
+                for role in &user.roles {
+                    if let Some(quota) = quotas.get_mut(role) {
+                        quota.owners.push(owner);
+                    }
+                }
+            }
+        }
+        Self(quotas)
+    }
+
+    /// The quota of a role, if it has one.
+    pub(crate) fn get(&self, role: &str) -> Option<&Quota> {
+        self.0.get(role)
+    }
+}

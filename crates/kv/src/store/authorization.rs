@@ -1,0 +1,182 @@
+//! Checks commands and the use of leases against the rights of their users; see [`crate::access`].
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use lograft_types::{LeaseId, level, mark};
+
+use super::Store;
+use crate::access::{Access, Right, owner_id};
+use crate::command::{Command, Signer};
+use crate::effect::Refusal;
+use crate::lease::Lease;
+use crate::selection::{KeyRange, contains};
+use crate::txn::{Compared, Op, Operand, Txn};
+
+impl Store {
+    /// Who may do what, if that is checked.
+    pub fn guard(&self) -> Option<&Arc<Access>> {
+        Some(self.access()).filter(|access| access.enabled)
+    }
+
+    /// All roles and users.
+    pub fn access(&self) -> &Arc<Access> {
+        self.guard.access()
+    }
+
+    /// Whether a lease is there for this user: it is nobody's or theirs, they are an operator, or rights are not checked.
+    /// `None`: nobody was named.
+    pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
+        let Some(access) = self.guard() else { return true };
+        let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
+        lease.owner == 0 || user.is_some_and(is_theirs)
+    }
+
+    /// The leases after an id that are there for this user, in order: see [`Self::may_use`].
+    pub fn leases_for(&self, user: Option<&str>, after: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        let own = user.map(owner_id);
+        let has_all = self.guard().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
+        self.leases_after(after)
+            .filter(move |(_, lease)| has_all || lease.owner == 0 || Some(lease.owner) == own)
+    }
+
+    /// A lease, if it exists for this user: see [`Self::may_use`].
+    pub fn lease_for(&self, user: Option<&str>, id: LeaseId) -> Option<&Lease> {
+        self.lease(id).filter(|lease| self.may_use(user, lease))
+    }
+
+    /// Whether a user may keep a lease alive: they may write all keys that are attached to it. For a lease of nobody, one key
+    /// is enough. Otherwise, anybody could end it by attaching a key of their own.
+    pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
+        let writable = self.access().granted(user, |keys| keys.write);
+        let is_nobodys = self.lease(lease).is_some_and(|lease| lease.owner == 0);
+        if is_nobodys && self.attached_keys(lease).any(|key| contains(&writable, key)) {
+            return true;
+        }
+        self.attached_keys(lease).all(|key| contains(&writable, key))
+    }
+
+    /// Whether a user may know all keys that are attached to a lease, but not their values.
+    pub fn knows_keys_of(&self, user: &str, lease: LeaseId) -> bool {
+        let known = self.access().granted(user, |keys| keys.read || keys.write);
+        self.attached_keys(lease).all(|key| contains(&known, key))
+    }
+
+    /// Whether a user may attach keys to a lease that is there for them. One of nobody has holders, too: they must be allowed
+    /// to write its first key.
+    pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
+        let is_guarded = lease.owner == 0 && self.feature_level() >= level::RIGHTS;
+        let (Some(access), Some(user)) = (self.guard().filter(|_| is_guarded), user) else { return true };
+        let writes = |key| access.has(user, &Right::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
+        access.is_operator(user) || self.attached_keys(id).next().is_none_or(writes)
+    }
+
+    /// Why a command must not be carried out for this user, if there is a reason. `None`: nobody was named.
+    pub(super) fn forbids(&self, signer: Option<&Signer>, command: &Command) -> Option<Refusal> {
+        let access = self.guard()?;
+        if command.is_of_leader() && signer.is_none() {
+            return None;
+        }
+        let Some(user) = signer.filter(|signer| access.knows_signer(signer)).map(Signer::user) else {
+            mark!(NobodyRefused);
+            return Some(Refusal::Nobody);
+        };
+        let has_keys = match command {
+            Command::Revoke { lease, .. } if self.lease_for(Some(user), *lease).is_none() => {
+                return Some(Refusal::NoLease(*lease));
+            }
+            Command::Revoke { lease, .. } => {
+                let writable = access.granted(user, |keys| keys.write);
+                self.attached_keys(*lease).all(|key| contains(&writable, key))
+            }
+            _ => true,
+        };
+        if has_keys && access.lacks_for(user, command, self.feature_level()).is_none() {
+            return None;
+        }
+        mark!(RightMissing);
+        Some(Refusal::Forbidden)
+    }
+}
+
+impl Access {
+    /// The right that a user lacks who may write no key at all, if this is a transaction. To delete an empty range needs no
+    /// other right, and would let everybody fill the log. Entries that are in the log already are not judged by this.
+    pub fn lacks_any_write(&self, user: &str, command: &Command) -> Option<Right> {
+        let command = if let Command::Once(_, command) = command { command } else { command };
+        let writes = || self.roles_of(user).flat_map(|role| &role.keys).any(|keys| keys.write);
+        (matches!(command, Command::Txn(_)) && !writes()).then(|| Right::Write(KeyRange::default()))
+    }
+
+    /// Whether this is a user, who still has the token that has named them.
+    fn knows_signer(&self, signer: &Signer) -> bool {
+        let Some(user) = self.users.get(signer.user()) else { return false };
+        match signer {
+            Signer::User(_) => true,
+            Signer::Token { token, .. } => {
+                let mut from = user.tokens.range::<str, _>((Bound::Included(&**token), Bound::Unbounded));
+                from.next().is_some_and(|(sha256, _)| sha256.starts_with(token))
+            }
+        }
+    }
+
+    /// The first right that a user lacks for a command, as far as the rights alone tell: a lease may have keys that they may not
+    /// write. `level`: the feature level that is in force.
+    ///
+    /// Whether there is one is the same in every version, for ever: nodes that disagreed would diverge.
+    pub fn lacks_for(&self, user: &str, command: &Command, level: u32) -> Option<Right> {
+        match command {
+            Command::Set { key, .. } | Command::Delete { key, .. } => {
+                self.lacks(user, Right::Write(KeyRange::only(key)))
+            }
+            Command::Txn(txn) => self.lacks_for_txn(user, txn, level),
+            Command::Grant { .. } if level >= level::RIGHTS => self.lacks(user, Right::Lease),
+            Command::Grant { .. } | Command::Revoke { .. } => None,
+            Command::Access(_) => self.lacks(user, Right::Operate),
+            Command::Once(_, command) => self.lacks_for(user, command, level),
+            // Only leaders propose these, and on behalf of nobody.
+            Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) | Command::By(..) => {
+                Some(Right::Operate)
+            }
+        }
+    }
+
+    /// The same for a transaction, whichever comparisons hold.
+    pub fn lacks_for_txn(&self, user: &str, txn: &Txn, level: u32) -> Option<Right> {
+        let reads = |range: KeyRange| self.lacks(user, Right::Read(range));
+        let writes = |range: KeyRange| self.lacks(user, Right::Write(range));
+        let knows = |key: &Bytes| {
+            if level >= level::RIGHTS && self.knows(user, key) { None } else { reads(KeyRange::only(key)) }
+        };
+        let changes = |range: KeyRange, prev_kv| {
+            writes(range.clone()).or_else(|| if prev_kv { reads(range) } else { None })
+        };
+        let compared = txn.compare.iter().find_map(|compare| match (&compare.keys, &compare.operand) {
+            (Compared::Key(key), Operand::Value(_)) => reads(KeyRange::only(key)),
+            (
+                Compared::Key(key),
+                Operand::Version(_)
+                | Operand::CreateRevision(_)
+                | Operand::ModRevision(_)
+                | Operand::Lease(_),
+            ) => knows(key),
+            (Compared::Prefix(prefix), _) => reads(KeyRange::prefix(prefix)),
+        });
+        let mut operations = txn.success.iter().chain(&txn.failure);
+        compared.or_else(|| {
+            operations.find_map(|operation| match operation {
+                Op::Set { key, prev_kv, .. } | Op::Delete { key, prev_kv } => {
+                    changes(KeyRange::only(key), *prev_kv)
+                }
+                Op::DeleteRange { range, prev_kv } => changes(range.clone(), *prev_kv),
+                Op::Get { key } => reads(KeyRange::only(key)),
+                Op::List(selection) => match selection.range.key() {
+                    Some(key) if selection.keys_only || selection.count_only => knows(key),
+                    _ => reads(selection.range.clone()),
+                },
+                Op::Txn(inner) => self.lacks_for_txn(user, inner, level),
+            })
+        })
+    }
+}

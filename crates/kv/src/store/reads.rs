@@ -1,0 +1,89 @@
+//! Reads ranges of keys from the store.
+//!
+//! Caveat: a page in the order of revisions or versions, and one with bounds on them, look at every key of the range; see
+//! [`Selection::is_search`].
+
+use std::ops::Bound;
+
+use lograft_types::Revision;
+
+use super::Store;
+use crate::effect::{Page, Versioned};
+use crate::ordered_map::Usage;
+use crate::selection::{KeyRange, Selection, Sort};
+
+impl Store {
+    /// How many keys are in a range, and how large they are. O(log n).
+    pub fn usage(&self, range: &KeyRange) -> Usage {
+        self.map.usage(&range.start, range.end.as_deref())
+    }
+
+    /// How many keys are in a range. O(log n).
+    pub(crate) fn count_in(&self, range: &KeyRange) -> usize {
+        usize::try_from(self.usage(range).keys).expect("they are in memory")
+    }
+
+    /// The keys of a range with their values, in bytewise order.
+    pub fn range<'a>(
+        &'a self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+        let end = range.end.clone();
+        let from_start = self.map.range_from(Bound::Included(&range.start));
+        let in_range = from_start.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
+        in_range.map(|(key, stored)| (key, stored.versioned()))
+    }
+
+    /// The keys of a range that were set after a revision, in bytewise order. Passes over most of the others without
+    /// looking at them.
+    pub(crate) fn changed_after<'a>(
+        &'a self,
+        known: Revision,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+        let end = range.end.clone();
+        let newer = self.map.range_since(Bound::Included(&range.start), known.next());
+        let in_range = newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
+        let stored = in_range.map(|(key, stored)| (key, stored.versioned()));
+        stored.filter(move |(_, stored)| stored.mod_revision > known)
+    }
+
+    /// The keys of a range in reverse order.
+    fn range_reversed<'a>(
+        &'a self,
+        range: &KeyRange,
+    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+        let start = range.start.clone();
+        let from_end = self.map.reversed_before(range.end.as_deref());
+        let in_range = from_end.take_while(move |(key, _)| *key >= &start[..]);
+        in_range.map(|(key, stored)| (key, stored.versioned()))
+    }
+
+    /// The first keys of a selection, or their count. Without values, only the keys count towards the limit on bytes.
+    pub fn page(&self, selection: &Selection) -> Page {
+        let is_selected = |(_, stored): &(&[u8], &Versioned)| selection.has(stored);
+        let found = || self.range(&selection.range).filter(is_selected);
+        if selection.is_plain_count() {
+            return Page { count: Some(self.usage(&selection.range).keys), ..Page::default() };
+        }
+        if selection.count_only {
+            return Page { count: Some(found().count() as u64), ..Page::default() };
+        }
+        let place: fn(&Versioned) -> u64 = match selection.sort {
+            Sort::Key if selection.reverse => {
+                return selection.page(self.range_reversed(&selection.range).filter(is_selected));
+            }
+            Sort::Key => return selection.page(found()),
+            Sort::Version => |stored| stored.version,
+            Sort::CreateRevision => |stored| stored.create_revision.get(),
+            Sort::ModRevision => |stored| stored.mod_revision.get(),
+        };
+        let mut found: Vec<_> = found().collect();
+        // Stable: equal ones stay in the order of their keys.
+        found.sort_by_key(|(_, stored)| place(stored));
+        if selection.reverse {
+            found.reverse();
+        }
+        selection.page(found.into_iter())
+    }
+}
