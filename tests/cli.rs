@@ -384,7 +384,7 @@ fn a_running_node_is_asked_by_every_name_of_a_verb() {
 
     let log = std::fs::read_to_string(&node.log).unwrap();
     let lines: Vec<serde_json::Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let role = lines.iter().rfind(|line| line["message"] == "role").unwrap();
+    let role = lines.iter().rfind(|line| line["message"] == "became leader").unwrap();
     assert!(role["term"].is_u64(), "numbers are numbers: {role}");
     let recovered = lines.iter().find(|line| line["message"] == "recovered the log").unwrap();
     assert!(recovered["term"].is_u64() && recovered["entries"].is_u64(), "{recovered}");

@@ -14,19 +14,19 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The cache.
 #[derive(Debug)]
-pub(super) struct EntryCache {
+pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     size_bytes: usize,
     capacity_bytes: usize,
 }
 
 impl EntryCache {
-    pub(super) fn new(capacity_bytes: usize) -> Self {
+    pub(crate) fn new(capacity_bytes: usize) -> Self {
         Self { entries: VecDeque::new(), size_bytes: 0, capacity_bytes }
     }
 
     /// Replaces the entries from the first one's index on, and evicts the oldest durable ones.
-    pub(super) fn replace(&mut self, entries: &[Entry], persisted: LogIndex) {
+    pub(crate) fn replace(&mut self, entries: &[Entry], persisted: LogIndex) {
         let Some(first) = entries.first() else { return };
         while self.entries.back().is_some_and(|last| last.id.index >= first.id.index) {
             let dropped = self.entries.pop_back();
@@ -42,13 +42,13 @@ impl EntryCache {
     }
 
     /// Drops all entries.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.entries.clear();
         self.size_bytes = 0;
     }
 
     /// Evicts the oldest entries until the cache is within its bound, but none after `persisted`.
-    pub(super) fn evict(&mut self, persisted: LogIndex) {
+    pub(crate) fn evict(&mut self, persisted: LogIndex) {
         while self.size_bytes > self.capacity_bytes {
             match self.entries.front() {
                 Some(oldest) if oldest.id.index <= persisted => {
@@ -61,14 +61,14 @@ impl EntryCache {
     }
 
     /// The entry at this index.
-    pub(super) fn get(&self, index: LogIndex) -> Option<&Entry> {
+    pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let first = self.entries.front()?.id.index;
         let place = usize::try_from(index.distance_from(first)?).ok()?;
         self.entries.get(place)
     }
 
     /// Exactly these entries, if all of them are cached.
-    pub(super) fn payloads(&self, wanted: &[EntryMeta]) -> Option<Vec<Entry>> {
+    pub(crate) fn payloads(&self, wanted: &[EntryMeta]) -> Option<Vec<Entry>> {
         wanted
             .iter()
             .map(|meta| self.get(meta.id.index).filter(|entry| entry.id == meta.id).cloned())
@@ -76,7 +76,7 @@ impl EntryCache {
     }
 }
 
-pub(super) fn weight(entry: &Entry) -> usize {
+pub(crate) fn weight(entry: &Entry) -> usize {
     entry.payload.len() + ENTRY_OVERHEAD_BYTES
 }
 

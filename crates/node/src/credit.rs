@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
+use lograft_raft::Raft;
 use lograft_storage::{LogReport, record_size_bytes};
-use lograft_types::{EntryKind, LogWrite, Membership, WriteSeq, mark};
+use lograft_types::{Entry, EntryKind, LogWrite, Membership, WriteSeq, mark};
 
 /// What a log that cannot grow keeps for commands that only delete.
 ///
@@ -19,7 +20,7 @@ const DELETES_BYTES: u64 = 256 << 10;
 ///   so the credit is never too high.
 /// - An entry that needs more than the whole credit waits for a larger segment, without holding up others.
 #[derive(Debug)]
-pub(super) struct LogCredit {
+pub(crate) struct LogCredit {
     credit_bytes: u64,
     unreported: VecDeque<(WriteSeq, u64)>,
     unreported_bytes: u64,
@@ -30,6 +31,8 @@ pub(super) struct LogCredit {
     space_is_short: bool,
     denials: u64,
     wanted: Option<Wanted>,
+    log_size_bytes: u64,
+    segment_bytes: u64,
 }
 
 /// A larger credit that the log was asked for.
@@ -44,7 +47,7 @@ struct Wanted {
 
 /// Whether the log takes an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     /// The credit covers it.
     Now,
     /// Once the log has reported the writes handed in before. Later entries wait, too, or small ones would overtake a
@@ -57,7 +60,7 @@ pub(super) enum Admission {
 }
 
 impl LogCredit {
-    pub(super) fn new(report: &LogReport) -> Self {
+    pub(crate) fn new(report: &LogReport) -> Self {
         Self {
             credit_bytes: report.credit_bytes,
             unreported: VecDeque::new(),
@@ -67,13 +70,17 @@ impl LogCredit {
             space_is_short: false,
             denials: report.denials,
             wanted: None,
+            log_size_bytes: report.log_size_bytes,
+            segment_bytes: report.segment_bytes,
         }
     }
 
-    pub(super) fn reported(&mut self, report: &LogReport) {
+    pub(crate) fn reported(&mut self, report: &LogReport) {
         self.credit_bytes = report.credit_bytes;
         self.disk_full = report.disk_full;
         self.denials = report.denials;
+        self.log_size_bytes = report.log_size_bytes;
+        self.segment_bytes = report.segment_bytes;
         while let Some((_, bytes)) = self.unreported.pop_front_if(|(seq, _)| *seq <= report.persisted) {
             self.unreported_bytes -= bytes;
         }
@@ -84,7 +91,7 @@ impl LogCredit {
     }
 
     /// Charges a write to the credit. Returns what it costs.
-    pub(super) fn spent(&mut self, write: &LogWrite) -> u64 {
+    pub(crate) fn spent(&mut self, write: &LogWrite) -> u64 {
         let bytes: u64 = write.entries.iter().map(|entry| cost(entry.kind, &entry.payload)).sum();
         if write.entries.iter().any(|entry| entry.kind == EntryKind::Configuration) {
             self.reserve_used_by = Some(write.seq);
@@ -94,18 +101,23 @@ impl LogCredit {
         bytes
     }
 
-    /// Whether the reserve has room for a configuration: it has it for one at a time.
-    pub(super) fn has_reserve(&self) -> bool {
-        self.reserve_used_by.is_none()
+    /// The size of the log's files, as last reported.
+    pub(crate) const fn log_size_bytes(&self) -> u64 {
+        self.log_size_bytes
     }
 
-    pub(super) fn available_bytes(&self) -> u64 {
+    /// The size of a segment, as last reported.
+    pub(crate) const fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    pub(crate) fn available_bytes(&self) -> u64 {
         self.credit_bytes.saturating_sub(self.unreported_bytes)
     }
 
     /// Whether the log takes an entry that costs this much. `left_bytes` is what earlier entries have left of
     /// [`Self::available_bytes`]. If the entry needs a larger segment, the node will ask the log for one.
-    pub(super) fn admit(&mut self, cost: u64, left_bytes: u64) -> Admission {
+    pub(crate) fn admit(&mut self, cost: u64, left_bytes: u64) -> Admission {
         if cost <= left_bytes {
             return Admission::Now;
         }
@@ -129,9 +141,42 @@ impl LogCredit {
         }
     }
 
+    /// Whether the log takes a joint configuration now.
+    pub(crate) fn admit_configuration(&mut self, membership: &Membership) -> Admission {
+        let payload = membership.encode().expect("it was checked");
+        let cost = cost(EntryKind::Configuration, &payload);
+        if self.takes_commands() { self.admit(cost, self.available_bytes()) } else { Admission::Never }
+    }
+
+    /// Cuts a leader's entries down to those that the credit covers. Entries that are in the log already need no credit.
+    /// Returns whether any entries were cut off.
+    pub(crate) fn clip(&mut self, entries: &mut Vec<Entry>, raft: &Raft) -> bool {
+        let mut left_bytes = self.available_bytes();
+        let mut fitting = 0;
+        // The reserve has room for one configuration at a time.
+        let mut has_reserve = self.reserve_used_by.is_none();
+        for entry in entries.iter() {
+            if raft.term_at(entry.id.index) != Ok(entry.id.term) {
+                let is_free = entry.kind == EntryKind::Configuration && std::mem::take(&mut has_reserve);
+                let cost = match entry.kind {
+                    EntryKind::Configuration if !is_free => record_size_bytes(entry.payload.len()),
+                    _ => cost(entry.kind, &entry.payload),
+                };
+                if self.admit(cost, left_bytes) != Admission::Now {
+                    break;
+                }
+                left_bytes -= cost;
+            }
+            fitting += 1;
+        }
+        let clipped = fitting < entries.len();
+        entries.truncate(fitting);
+        clipped
+    }
+
     /// The credit to ask the log for, if any. Called at the end of a turn: by then, every waiting entry has learned of
     /// a denial, and later entries ask anew.
-    pub(super) fn take_wish(&mut self) -> Option<u64> {
+    pub(crate) fn take_wish(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
         if self.denials > wanted.denials {
             self.wanted = None;
@@ -141,22 +186,22 @@ impl LogCredit {
     }
 
     /// Whether the disk had no space for the next segment, or the remaining space is needed for something else.
-    pub(super) fn disk_full(&self) -> bool {
+    pub(crate) fn disk_full(&self) -> bool {
         self.disk_full || self.space_is_short
     }
 
     /// Whether a leader takes commands: it does not while the remaining space is needed for something else.
-    pub(super) fn takes_commands(&self) -> bool {
+    pub(crate) fn takes_commands(&self) -> bool {
         !self.space_is_short
     }
 
     /// Whether an entry of this cost leaves enough for those that make room. Deletes are taken to the end.
-    pub(super) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
+    pub(crate) fn leaves_the_reserve(&self, cost: u64, left_bytes: u64) -> bool {
         !self.disk_full || left_bytes.saturating_sub(cost) >= DELETES_BYTES
     }
 
     /// Sets whether the remaining space is needed for something else. Returns whether that has changed.
-    pub(super) fn set_space_is_short(&mut self, is_short: bool) -> bool {
+    pub(crate) fn set_space_is_short(&mut self, is_short: bool) -> bool {
         std::mem::replace(&mut self.space_is_short, is_short) != is_short
     }
 }
@@ -165,7 +210,7 @@ impl LogCredit {
 ///
 /// Everything that charges credit must use this function. If two places disagreed on the cost, a full disk could refuse
 /// an entry that fits.
-pub(super) fn cost(kind: EntryKind, payload: &[u8]) -> u64 {
+pub(crate) fn cost(kind: EntryKind, payload: &[u8]) -> u64 {
     match kind {
         EntryKind::NoOp => 0,
         // The configuration that ends a change always fits.

@@ -2,24 +2,21 @@
 
 use bytes::Bytes;
 use lograft_kv::{Change, Outcome, Store};
-use lograft_raft::{Halt, ReplyTo, Response};
+use lograft_raft::{ReplyTo, Response};
 use lograft_storage::LogReport;
 use lograft_storage::database::SnapshotId;
 use lograft_types::{
     Entry, EntryId, LeaseId, LogIndex, LogWrite, Member, MemberChange, Membership, NodeId, Revision, Term,
 };
 
-use super::apply::{AppliedEntry, LongEntry};
-use super::leases::LeaseTime;
-use super::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
-use super::peers::{Introduction, Process};
-use super::request::{ClientRequest, ClientResponse, RequestError};
-use super::snapshots::{SnapshotInfo, SnapshotOrder, Transfer};
-use super::stale_directory::DiskWatermark;
-
-/// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientToken(pub u64);
+use crate::applier::{AppliedEntry, Load, LongEntry};
+use crate::database_file::SnapshotInfo;
+use crate::halt::HaltReason;
+use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
+use crate::peers::{Introduction, Process};
+use crate::request::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
+use crate::snapshots::{SnapshotOrder, Transfer};
+use crate::stale_directory::DiskWatermark;
 
 /// Identifies a request that a peer has forwarded to this node. The caller chooses it and never uses it
 /// twice.
@@ -328,78 +325,4 @@ impl Forward {
     pub const fn new(to: NodeId, id: ForwardId, request: ForwardRequest, timeout_ms: u64) -> Self {
         Self { to, id, request, timeout_ms, client: None, traceparent: None, tenant: 0 }
     }
-}
-
-/// Entries that the node needs and no longer has in memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Load {
-    /// The first.
-    pub first: LogIndex,
-    /// The last.
-    pub last: LogIndex,
-    /// About this many bytes, but at least one entry.
-    pub max_bytes: usize,
-}
-
-/// Why a node must stop.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HaltReason {
-    /// A promise of the protocol was broken.
-    #[error("{halt} ({names})")]
-    Protocol {
-        /// What the core found.
-        halt: Halt,
-        /// The names of the nodes in `halt`.
-        names: String,
-    },
-    /// An entry holds a command that this version's state machine does not know. Skipping it would make the
-    /// replicas diverge.
-    #[error("entry {id} cannot be applied: {why}: was it written by a newer version? Run that version here")]
-    UnknownCommand {
-        /// Which entry.
-        id: EntryId,
-        /// What is wrong with it.
-        why: String,
-    },
-    /// Entries that are to be applied, or that only this node could send, cannot be read back.
-    #[error("entry {first} is needed but cannot be read from the log: {why}: check the disk")]
-    UnreadableLog {
-        /// The first entry requested.
-        first: LogIndex,
-        /// What the log said.
-        why: String,
-    },
-    /// An installed database file cannot be read back, or does not match its header.
-    #[error(
-        "the database file up to entry {index} was installed, and cannot be loaded: {why}: check the disk"
-    )]
-    UnreadableDatabase {
-        /// The last entry that it covers.
-        index: LogIndex,
-        /// What is wrong.
-        why: String,
-    },
-    /// The data directory lacks what this node has promised.
-    #[error(
-        "this data directory is older than its node: {witness} has heard it speak in term {}, and acknowledge entry {}; it \
-         was put back from a copy, or its disk has lost writes. It has forgotten votes and entries that others count on: \
-         if the newer directory still exists, start that one, and delete this copy; only if it is lost, `lograft member \
-         replace {name}` makes room for a new one",
-        watermark.term,
-        watermark.acknowledged
-    )]
-    Outdated {
-        /// This node.
-        name: String,
-        /// The name of the node that remembers.
-        witness: String,
-        /// What it remembers.
-        watermark: DiskWatermark,
-    },
-    /// This node founded a cluster by itself, in the place of a member of another one.
-    #[error("this node founded a cluster by itself, and its address belongs to another one: {0}")]
-    Displaced(String),
-    /// The log could not be written or flushed. What it holds is uncertain until recovery has read it.
-    #[error("the log failed: {0}: nothing more is acknowledged; repair the disk and start the node again")]
-    LogFailed(String),
 }

@@ -10,108 +10,89 @@
 //!   member knows which entry added it, and says so in its handshake.
 
 use lograft_types::{LogIndex, Membership, NodeId, mark};
-use tracing::warn;
 
-use super::Node;
-use super::event::Effects;
-use super::peer::{Envelope, PeerRequest, Refusal};
-use super::peers::Introduction;
-use super::stale_directory::DiskWatermark;
+use crate::cluster_view::ClusterView;
+use crate::peer::{Envelope, PeerRequest, Refusal};
+use crate::peers::Introduction;
+use crate::stale_directory::DiskWatermark;
 
-impl Node {
-    /// Checks that a message is for this node, and from the directory of a member or of a node that may be one.
-    pub(super) fn check_sender(&self, envelope: &Envelope) -> Result<(), Refusal> {
-        envelope.check(self.identity)?;
-        let from = envelope.from;
-        // A leader that is being removed leads until that is committed, and even then still tells its successor to
-        // campaign.
-        let leads = self.raft.leader() == Some(from);
-        if !leads && let Some(removal) = self.removal_of(from, None) {
-            return Err(removal);
-        }
-        check_pin(self.memberships.at(self.commit), from, envelope.incarnation)
+/// Checks that a message is for this node, and from the directory of a member or of a node that may be one.
+pub(crate) fn check_sender(view: ClusterView<'_>, envelope: &Envelope) -> Result<(), Refusal> {
+    envelope.check(view.config.identity)?;
+    let from = envelope.from;
+    // A leader that is being removed leads until that is committed, and even then still tells its successor to
+    // campaign.
+    let leads = view.raft.leader() == Some(from);
+    if !leads && let Some(removal) = removal_of(view, from, None) {
+        return Err(removal);
     }
+    check_pin(view.committed(), from, envelope.incarnation)
+}
 
-    /// Checks that a message without a proof of its sender does not name a second leader of this term. Of two leaders that
-    /// are proved, one has forgotten a vote, and the core then stops this node.
-    pub(super) fn check_leader(&mut self, from: NodeId, request: &PeerRequest) -> Result<(), Refusal> {
-        let term = match request {
-            PeerRequest::Append(append) => append.term,
-            PeerRequest::Install(install) => install.term,
-            PeerRequest::Vote { .. } | PeerRequest::TimeoutNow { .. } => return Ok(()),
-        };
-        let known = self.raft.term_leader().filter(|leader| *leader != from && term == self.raft.term());
-        let Some(first) = known.filter(|_| !self.peers_are_proved) else { return Ok(()) };
-        mark!(SecondLeaderRefused);
-        if self.told_second_leader.replace((term, from)) != Some((term, from)) {
-            warn!(
-                node = %self.name,
-                term = term.get(),
-                leader = self.name_of(first),
-                second = self.name_of(from),
-                "a node that does not prove who it is claims to lead this term, which has a leader: it is refused"
-            );
-        }
-        Err(Refusal::SecondLeader { term, first, second: from })
-    }
+/// Checks that a message without a proof of its sender does not name a second leader of this term. Of two leaders that
+/// are proved, one has forgotten a vote, and the core then stops this node.
+pub(crate) fn check_leader(
+    view: ClusterView<'_>,
+    from: NodeId,
+    request: &PeerRequest,
+) -> Result<(), Refusal> {
+    let term = match request {
+        PeerRequest::Append(append) => append.term,
+        PeerRequest::Install(install) => install.term,
+        PeerRequest::Vote { .. } | PeerRequest::TimeoutNow { .. } => return Ok(()),
+    };
+    let known = view.raft.term_leader().filter(|leader| *leader != from && term == view.raft.term());
+    let Some(first) = known.filter(|_| !view.config.peers_are_proved) else { return Ok(()) };
+    mark!(SecondLeaderRefused);
+    Err(Refusal::SecondLeader { term, first, second: from })
+}
 
-    /// Checks a node that introduces itself against the members as of the last entry known to be committed. Returns
-    /// what this node has heard of that node's disk.
-    ///
-    /// # Errors
-    /// If it means another data directory than this one. If the node was removed, or its feature level is too low. If the
-    /// member with its id has another data directory, or if another process with the same directory was heard within an
-    /// election timeout, or is linked with this node.
-    pub fn meet(
-        &self,
-        from: NodeId,
-        introduction: &Introduction,
-        watermark: &DiskWatermark,
-    ) -> Result<DiskWatermark, Refusal> {
-        // First: what a directory of another life knows of the node is of no use to it.
-        if watermark.incarnation != 0 && watermark.incarnation != self.incarnation {
-            return Err(Refusal::OtherLife { name: self.name.clone() });
-        }
-        let committed = self.committed_members();
-        if let Some(index) = committed.removal_of(from, introduction.added_index) {
-            return Err(Refusal::Removed { node: from, index });
-        }
-        check_pin(committed, from, introduction.incarnation)?;
-        let (level, needed) = (introduction.feature_level, committed.feature_level);
-        if level < needed {
-            return Err(Refusal::TooOld { name: introduction.name.clone(), level, needed });
-        }
-        let since_ms = self.pending.now_ms().saturating_sub(self.election_timeout_ms);
-        if self.peers.runs_already(from, introduction.process(), since_ms) {
-            return Err(Refusal::RunsTwice { name: introduction.name.clone() });
-        }
-        Ok(self.watermark_of(from))
+/// Checks a node that introduces itself against the committed members. Returns what this node has heard of its disk.
+pub(crate) fn meet(
+    view: ClusterView<'_>,
+    from: NodeId,
+    introduction: &Introduction,
+    watermark: &DiskWatermark,
+) -> Result<DiskWatermark, Refusal> {
+    // First: what a directory of another life knows of the node is of no use to it.
+    if watermark.incarnation != 0 && watermark.incarnation != view.config.incarnation {
+        return Err(Refusal::OtherLife { name: view.config.name.clone() });
     }
+    let committed = view.committed();
+    if let Some(index) = committed.removal_of(from, introduction.added_index) {
+        return Err(Refusal::Removed { node: from, index });
+    }
+    check_pin(committed, from, introduction.incarnation)?;
+    let (level, needed) = (introduction.feature_level, committed.feature_level);
+    if level < needed {
+        return Err(Refusal::TooOld { name: introduction.name.clone(), level, needed });
+    }
+    let since_ms = view.now_ms.saturating_sub(view.config.election_timeout_ms());
+    if view.peers.runs_already(from, introduction.process(), since_ms) {
+        return Err(Refusal::RunsTwice { name: introduction.name.clone() });
+    }
+    Ok(view.peers.watermark(from, committed))
+}
 
-    /// At the end of a turn: says whether this node was removed. If so, clients can ask another node for everything but
-    /// the writes that have left this one.
-    pub(super) fn watch_for_removal(&mut self, effects: &mut Effects) {
-        if !self.raft.is_leader() {
-            let known = self.removed_at(self.identity.node, Some(self.added_index));
-            effects.removed = effects.removed.or(known);
-        }
-        if effects.removed.is_some() {
-            self.turn_away(effects);
-        }
-    }
+/// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
+pub(crate) fn removal_of(
+    view: ClusterView<'_>,
+    node: NodeId,
+    added_index: Option<LogIndex>,
+) -> Option<Refusal> {
+    let said = || view.peers.introduction(node).map(|said| said.added_index);
+    let index = removed_at(view, node, added_index.or_else(said))?;
+    Some(Refusal::Removed { node, index })
+}
 
-    /// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
-    pub fn removal_of(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<Refusal> {
-        let said = || self.peers.introduction(node).map(|said| said.added_index);
-        let index = self.removed_at(node, added_index.or_else(said))?;
-        Some(Refusal::Removed { node, index })
-    }
-
-    /// The index of the committed final configuration that lacks this node, if it was removed. `added_index`: the entry
-    /// that added it, if the node has said so.
-    pub(super) fn removed_at(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<LogIndex> {
-        self.memberships.at(self.commit).removal_of(node, added_index?)
-    }
+/// The index of the committed final configuration that lacks this node, if it was removed. `added_index`: the entry
+/// that added it, if the node has said so.
+pub(crate) fn removed_at(
+    view: ClusterView<'_>,
+    node: NodeId,
+    added_index: Option<LogIndex>,
+) -> Option<LogIndex> {
+    view.committed().removal_of(node, added_index?)
 }
 
 fn check_pin(committed: &Membership, from: NodeId, incarnation: u64) -> Result<(), Refusal> {
@@ -122,6 +103,3 @@ fn check_pin(committed: &Membership, from: NodeId, incarnation: u64) -> Result<(
         Some(_) | None => Ok(()),
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -16,19 +16,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Checkpoint, Command, Effect, Lease};
+use lograft_kv::{Checkpoint, Command, Effect, Lease, Store};
+use lograft_raft::Raft;
 use lograft_types::{LeaseId, LogIndex, Term, mark};
 
-use super::Node;
-use super::event::{Effects, ForwardResponse};
-use super::limits::Limits;
-use super::pending::{Operation, Origin, WaiterId};
-use super::request::ResponseBody;
+use crate::applier::Applier;
+use crate::config::NodeConfig;
+use crate::limits::Limits;
+use crate::pending::Pending;
+use crate::request::LeaseTime;
 
 /// A tick ends no more leases than this, and notes what is left of no more. The next tick goes on.
 ///
 /// 1,000: the entries of a tick take no longer than those of a busy one.
-const MAX_PER_TICK: usize = 1_000;
+pub(crate) const MAX_PER_TICK: usize = 1_000;
 
 /// Before a handover, the leader notes what is left of a lease if this share of its time is over: a tenth.
 const NOTICEABLE_SHARE: u64 = 10;
@@ -36,36 +37,27 @@ const NOTICEABLE_SHARE: u64 = 10;
 /// No entry has this index: the log does not say that the whole time is left.
 const NEVER: LogIndex = LogIndex::new(u64::MAX);
 
-/// What a leader says about the time of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LeaseTime {
-    /// How long it lives after it was granted or kept alive, in milliseconds.
-    pub ttl_ms: u64,
-    /// How much of that is left. After a keep-alive: the whole, counted from when the holder sent it.
-    pub left_ms: u64,
-}
-
 /// The leases as the leader measures them.
 #[derive(Debug, Default)]
-pub(super) struct LeaseClock {
+pub(crate) struct LeaseClock {
     /// Milliseconds since the node started, as the node counts them: never faster than real time.
     now_ms: u64,
     /// `None` unless this node leads and has applied an entry of its own term.
-    reign: Option<Reign>,
+    tenure: Option<Tenure>,
 }
 
 /// The leases in one term of this node.
 #[derive(Debug)]
-struct Reign {
+struct Tenure {
     term: Term,
-    leases: BTreeMap<LeaseId, Measured>,
+    leases: BTreeMap<LeaseId, Timer>,
     /// When to look at each lease again.
     agenda: BTreeSet<(u64, LeaseId)>,
 }
 
 /// A lease, and its time on the clock of this node.
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct Timer {
     granted: LogIndex,
     ttl_ms: u64,
     /// It ends then.
@@ -76,31 +68,194 @@ struct Measured {
     whole_from: LogIndex,
 }
 
-impl Reign {
-    fn look_at(&mut self, id: LeaseId, measured: Measured) {
+impl Tenure {
+    fn look_at(&mut self, id: LeaseId, timer: Timer) {
         self.forget(id);
-        self.leases.insert(id, measured);
-        self.agenda.extend(measured.next_ms.map(|next_ms| (next_ms, id)));
+        self.leases.insert(id, timer);
+        self.agenda.extend(timer.next_ms.map(|next_ms| (next_ms, id)));
     }
 
     fn forget(&mut self, id: LeaseId) {
-        if let Some(Measured { next_ms: Some(next_ms), .. }) = self.leases.remove(&id) {
+        if let Some(Timer { next_ms: Some(next_ms), .. }) = self.leases.remove(&id) {
             self.agenda.remove(&(next_ms, id));
         }
     }
+
+    /// The leases to look at by now.
+    fn due(&self, now_ms: u64) -> impl Iterator<Item = (LeaseId, Timer)> {
+        let due = self.agenda.iter().take_while(move |(next_ms, _)| *next_ms <= now_ms);
+        due.map(|(_, id)| (*id, self.leases[id]))
+    }
+}
+
+/// What to do about a request for a lease.
+#[derive(Debug)]
+pub(crate) enum LeaseAnswer {
+    /// Respond with its time; `None`: it has ended, or was never granted.
+    Time(Option<LeaseTime>),
+    /// The next leader would give it less than its whole time. Propose this, so that the log says otherwise, and call
+    /// [`LeaseClock::renewed`].
+    Renew(Command),
+    /// That is proposed already: ask again once this entry is applied.
+    After(LogIndex),
 }
 
 impl LeaseClock {
+    /// Time has passed.
+    pub(crate) const fn advance(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+    }
+
+    /// Begins or ends to measure the leases, and returns whether this node does: it leads, and knows everything that
+    /// earlier leaders have committed. The methods that return leases or commands need that.
+    pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
+        let (term, store) = (raft.term(), applier.store());
+        let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
+        if !applied_own || applier.is_replacing() {
+            self.tenure = None;
+            return false;
+        }
+        if self.tenure.as_ref().is_none_or(|tenure| tenure.term != term) {
+            self.tenure = Some(Tenure { term, leases: BTreeMap::new(), agenda: BTreeSet::new() });
+            for (id, lease) in store.leases_after(LeaseId::NONE) {
+                mark!(LeaseTakenOver);
+                self.begin(id, lease, config);
+            }
+        }
+        true
+    }
+
+    /// A command was applied to this store.
+    pub(crate) fn applied(&mut self, effect: &Effect, store: &Store, config: &NodeConfig) {
+        match effect {
+            Effect::Granted { lease } => {
+                self.begin(*lease, store.lease(*lease).expect("it was just granted"), config)
+            }
+            Effect::Revoked { lease, .. } => {
+                if let Some(tenure) = &mut self.tenure {
+                    tenure.forget(*lease);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// The leases whose time is over, as many as a tick ends. A lease lives on while a keep-alive waits for its
+    /// confirmation: if this node was busy, the keep-alive may have come in time.
+    pub(crate) fn expired(&self, pending: &Pending) -> Vec<LeaseId> {
+        let over = self.tenure().due(self.now_ms).filter(|(_, timer)| timer.until_ms <= self.now_ms);
+        let mut over = over.map(|(id, _)| id).peekable();
+        if over.peek().is_none() {
+            return Vec::new();
+        }
+        let kept_alive = pending.kept_alive();
+        over.filter(|id| !kept_alive.contains(id)).take(MAX_PER_TICK).collect()
+    }
+
+    /// The command that ends a lease.
+    pub(crate) fn revocation(&self, lease: LeaseId) -> Command {
+        Command::Revoke { lease, granted: Some(self.timer(lease).granted) }
+    }
+
+    /// The [revocation](Self::revocation) of this lease is in the log.
+    pub(crate) fn revoked(&mut self, id: LeaseId) {
+        mark!(LeaseEnded);
+        self.set_timer(id, Timer { next_ms: None, ..self.timer(id) });
+    }
+
+    /// The leases that nobody has kept alive for a while, as many as a tick notes in the log.
+    pub(crate) fn idle(&self) -> Vec<LeaseId> {
+        let due = self.tenure().due(self.now_ms).filter(|(_, timer)| timer.until_ms > self.now_ms);
+        due.map(|(id, _)| id).take(MAX_PER_TICK).collect()
+    }
+
+    /// The leases to which the next leader would give noticeably more time than they have left.
+    pub(crate) fn aged(&self, store: &Store, limits: &Limits) -> Vec<LeaseId> {
+        let is_older = |(id, timer): &(&LeaseId, &Timer)| {
+            let left_ms = relied_on_ms(timer.until_ms.saturating_sub(self.now_ms), limits);
+            let noted_ms = store.lease(**id).map_or(0, |known| known.left_ms);
+            timer.next_ms.is_some() && noted_ms.saturating_sub(left_ms) >= timer.ttl_ms / NOTICEABLE_SHARE
+        };
+        self.tenure().leases.iter().filter(is_older).map(|(id, _)| *id).collect()
+    }
+
+    /// The command that notes in the log how much is left of these leases.
+    pub(crate) fn checkpoint(&self, leases: &[LeaseId], limits: &Limits) -> Command {
+        let checkpoint = |&lease: &LeaseId| {
+            let timer = self.timer(lease);
+            Checkpoint { lease, granted: timer.granted, left_ms: self.left_ms(timer, limits) }
+        };
+        Command::Checkpoint(leases.iter().map(checkpoint).collect())
+    }
+
+    /// The [checkpoint](Self::checkpoint) of these leases is in the log.
+    pub(crate) fn checkpointed(&mut self, leases: &[LeaseId], limits: &Limits) {
+        mark!(LeaseNoted);
+        for &id in leases {
+            let timer = self.timer(id);
+            let next_ms = timer.until_ms.min(self.now_ms + checkpoint_gap_ms(timer.ttl_ms, limits).max(1));
+            self.set_timer(id, Timer { next_ms: Some(next_ms), whole_from: NEVER, ..timer });
+        }
+    }
+
+    /// Handles a request for a lease. This node was the leader after the request had arrived, and has `applied` everything
+    /// that was committed by then.
+    pub(crate) fn answer(
+        &mut self,
+        id: LeaseId,
+        keeps_alive: bool,
+        applied: LogIndex,
+        config: &NodeConfig,
+    ) -> LeaseAnswer {
+        // A lease whose end is in the log already has ended for its holder.
+        let timer = self.tenure().leases.get(&id).copied().filter(|timer| timer.next_ms.is_some());
+        let Some(timer) = timer else { return LeaseAnswer::Time(None) };
+        let Timer { granted, ttl_ms, whole_from, .. } = timer;
+        if !keeps_alive {
+            LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: self.left_ms(timer, &config.limits) }))
+        } else if whole_from <= applied {
+            self.begin(id, &Lease { granted, ttl_ms, left_ms: ttl_ms, ..Lease::default() }, config);
+            LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: ttl_ms }))
+        } else if whole_from == NEVER {
+            LeaseAnswer::Renew(Command::Checkpoint(vec![Checkpoint { lease: id, granted, left_ms: ttl_ms }]))
+        } else {
+            LeaseAnswer::After(whole_from)
+        }
+    }
+
+    /// The command of [`LeaseAnswer::Renew`] is in the log, at this index.
+    pub(crate) fn renewed(&mut self, id: LeaseId, index: LogIndex) {
+        mark!(LeaseRenoted);
+        self.set_timer(id, Timer { whole_from: index, ..self.timer(id) });
+    }
+
     /// A lease of the map begins to be measured, or is kept alive.
-    fn begin(&mut self, id: LeaseId, lease: &Lease, limits: &Limits, tick_ms: u64) {
-        let now_ms = self.now_ms;
-        let Some(reign) = &mut self.reign else { return };
+    fn begin(&mut self, id: LeaseId, lease: &Lease, config: &NodeConfig) {
+        let (now_ms, limits) = (self.now_ms, &config.limits);
+        let Some(tenure) = &mut self.tenure else { return };
         // The first tick may come at once.
-        let until_ms = now_ms.saturating_add(kept_ms(lease.left_ms, limits)).saturating_add(tick_ms);
+        let until_ms = now_ms.saturating_add(kept_ms(lease.left_ms, limits)).saturating_add(config.tick_ms);
         let Lease { granted, ttl_ms, left_ms, .. } = *lease;
         let whole_from = if left_ms == ttl_ms { LogIndex::ZERO } else { NEVER };
         let next_ms = Some(until_ms.min(now_ms + checkpoint_gap_ms(ttl_ms, limits)));
-        reign.look_at(id, Measured { granted, ttl_ms, until_ms, next_ms, whole_from });
+        tenure.look_at(id, Timer { granted, ttl_ms, until_ms, next_ms, whole_from });
+    }
+
+    /// For how long the holder may still rely on a lease.
+    fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
+        relied_on_ms(timer.until_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
+    }
+
+    fn tenure(&self) -> &Tenure {
+        self.tenure.as_ref().expect("this node measures the leases")
+    }
+
+    fn timer(&self, id: LeaseId) -> Timer {
+        self.tenure().leases[&id]
+    }
+
+    fn set_timer(&mut self, id: LeaseId, timer: Timer) {
+        self.tenure.as_mut().expect("this node measures the leases").look_at(id, timer);
     }
 }
 
@@ -120,198 +275,3 @@ fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
 fn checkpoint_gap_ms(ttl_ms: u64, limits: &Limits) -> u64 {
     (ttl_ms / 2).min(limits.max_checkpoint_gap_ms)
 }
-
-impl Node {
-    /// Time has passed.
-    pub(super) fn measure_leases(&mut self, effects: &mut Effects) {
-        self.lease_clock.now_ms = self.pending.now_ms();
-        if self.reigns() {
-            self.end_leases(effects);
-            self.note_what_is_left(effects);
-        }
-    }
-
-    /// Whether this node measures the leases: it leads, and knows everything that earlier leaders have committed.
-    fn reigns(&mut self) -> bool {
-        let term = self.raft.term();
-        let applied_own = self.raft.is_leader() && self.raft.term_at(self.store.applied()) == Ok(term);
-        if !applied_own || self.replacing.is_some() {
-            self.lease_clock.reign = None;
-            return false;
-        }
-        if self.lease_clock.reign.as_ref().is_none_or(|reign| reign.term != term) {
-            let (leases, agenda) = (BTreeMap::new(), BTreeSet::new());
-            self.lease_clock.reign = Some(Reign { term, leases, agenda });
-            for (id, lease) in self.store.leases_after(LeaseId::NONE) {
-                mark!(LeaseTakenOver);
-                self.lease_clock.begin(id, lease, &self.limits, self.tick_ms);
-            }
-        }
-        true
-    }
-
-    /// Proposes to end the leases whose time is over. A lease lives on while a keep-alive waits for its confirmation: if this
-    /// node was busy, the keep-alive may have come in time.
-    fn end_leases(&mut self, effects: &mut Effects) {
-        let now_ms = self.lease_clock.now_ms;
-        let Some(reign) = &self.lease_clock.reign else { return };
-        let due = reign.agenda.iter().take_while(|(next_ms, _)| *next_ms <= now_ms);
-        let over = due.map(|(_, id)| (*id, reign.leases[id])).filter(|(_, lease)| lease.until_ms <= now_ms);
-        let mut over = over.peekable();
-        if over.peek().is_none() {
-            return;
-        }
-        let kept_alive = self.pending.kept_alive();
-        let over: Vec<_> = over.filter(|(id, _)| !kept_alive.contains(id)).take(MAX_PER_TICK).collect();
-        let revoke = |(lease, measured): &(LeaseId, Measured)| Command::Revoke {
-            lease: *lease,
-            granted: Some(measured.granted),
-        };
-        let proposed = self.propose_own(over.iter().map(revoke), effects);
-        let Some(reign) = &mut self.lease_clock.reign else { return };
-        for (id, lease) in over.into_iter().take(proposed) {
-            mark!(LeaseEnded);
-            reign.look_at(id, Measured { next_ms: None, ..lease });
-        }
-    }
-
-    /// Notes in the log how much is left of the leases that nobody has kept alive for a while.
-    fn note_what_is_left(&mut self, effects: &mut Effects) {
-        let now_ms = self.lease_clock.now_ms;
-        let Some(reign) = &self.lease_clock.reign else { return };
-        let due = reign.agenda.iter().take_while(|(next_ms, _)| *next_ms <= now_ms);
-        let due = due.map(|(_, id)| (*id, reign.leases[id])).filter(|(_, lease)| lease.until_ms > now_ms);
-        let due: Vec<_> = due.take(MAX_PER_TICK).collect();
-        if !due.is_empty() {
-            self.note(&due, effects);
-        }
-    }
-
-    /// Notes in the log how much is left of the leases, before this node hands over in order: the next leader would give them
-    /// their whole time again.
-    pub(super) fn note_before_handover(&mut self, effects: &mut Effects) {
-        if !self.reigns() {
-            return;
-        }
-        let now_ms = self.lease_clock.now_ms;
-        let Some(reign) = &self.lease_clock.reign else { return };
-        let is_older = |(id, lease): &(LeaseId, Measured)| {
-            let left_ms = relied_on_ms(lease.until_ms.saturating_sub(now_ms), &self.limits);
-            let noted_ms = self.store.lease(*id).map_or(0, |known| known.left_ms);
-            lease.next_ms.is_some() && noted_ms.saturating_sub(left_ms) >= lease.ttl_ms / NOTICEABLE_SHARE
-        };
-        let leases = reign.leases.iter().map(|(id, lease)| (*id, *lease)).filter(is_older);
-        for leases in leases.collect::<Vec<_>>().chunks(MAX_PER_TICK) {
-            self.note(leases, effects);
-        }
-    }
-
-    /// Notes in the log how much is left of these leases, if it has room.
-    fn note(&mut self, leases: &[(LeaseId, Measured)], effects: &mut Effects) {
-        let now_ms = self.lease_clock.now_ms;
-        let checkpoint = |(lease, measured): &(LeaseId, Measured)| Checkpoint {
-            lease: *lease,
-            granted: measured.granted,
-            left_ms: relied_on_ms(measured.until_ms.saturating_sub(now_ms), &self.limits)
-                .min(measured.ttl_ms),
-        };
-        let command = Command::Checkpoint(leases.iter().map(checkpoint).collect());
-        if self.propose_own([command], effects) == 0 {
-            return;
-        }
-        mark!(LeaseNoted);
-        for (id, lease) in leases {
-            let next_ms = lease.until_ms.min(now_ms + checkpoint_gap_ms(lease.ttl_ms, &self.limits).max(1));
-            let reign = self.lease_clock.reign.as_mut().expect("it was there");
-            reign.look_at(*id, Measured { next_ms: Some(next_ms), whole_from: NEVER, ..*lease });
-        }
-    }
-
-    /// An entry was applied.
-    pub(super) fn lease_applied(&mut self, effect: &Effect) {
-        match effect {
-            Effect::Granted { lease } => {
-                let granted = self.store.lease(*lease).expect("it was just granted");
-                self.lease_clock.begin(*lease, granted, &self.limits, self.tick_ms);
-            }
-            Effect::Revoked { lease, .. } => {
-                if let Some(reign) = &mut self.lease_clock.reign {
-                    reign.forget(*lease);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Answers a request for a lease. This node was the leader after the request had arrived, and has applied everything
-    /// that was committed by then.
-    pub(super) fn answer_lease(&mut self, waiter: WaiterId, effects: &mut Effects) {
-        let Some(Operation::Lease { lease: id, keeps_alive, origin }) =
-            self.pending.get(waiter).map(|waiter| waiter.operation.clone())
-        else {
-            unreachable!("the caller has looked")
-        };
-        if !self.reigns() {
-            match origin {
-                Origin::Client(_) => self.pending.delay(waiter),
-                Origin::Peer(_) => self.fail(waiter, self.not_leader(), effects),
-            }
-            return;
-        }
-        let now_ms = self.lease_clock.now_ms;
-        let reign = self.lease_clock.reign.as_ref().expect("it reigns");
-        // A lease whose end is in the log already has ended for its holder.
-        let measured = reign.leases.get(&id).copied().filter(|lease| lease.next_ms.is_some());
-        let time = match measured {
-            None => None,
-            Some(Measured { ttl_ms, until_ms, .. }) if !keeps_alive => {
-                let left_ms = relied_on_ms(until_ms.saturating_sub(now_ms), &self.limits).min(ttl_ms);
-                Some(LeaseTime { ttl_ms, left_ms })
-            }
-            Some(measured) if measured.whole_from <= self.store.applied() => {
-                let Measured { granted, ttl_ms, .. } = measured;
-                let lease = Lease { granted, ttl_ms, left_ms: ttl_ms, ..Lease::default() };
-                self.lease_clock.begin(id, &lease, &self.limits, self.tick_ms);
-                Some(LeaseTime { ttl_ms, left_ms: ttl_ms })
-            }
-            Some(measured) => return self.note_the_whole(waiter, id, measured, effects),
-        };
-        let Some(waiter) = self.pending.finish(waiter) else { return };
-        match waiter.operation.origin() {
-            Origin::Client(token) => {
-                let response = self.response(self.store.revision(), ResponseBody::Lease(time));
-                effects.client_responses.push((token, Ok(response)));
-            }
-            Origin::Peer(token) => {
-                effects.forward_responses.push((token, Ok(ForwardResponse::Lease(time))));
-            }
-        }
-    }
-
-    /// The next leader would give this lease less than its whole time. So a keep-alive waits until the log says otherwise.
-    fn note_the_whole(
-        &mut self,
-        waiter: WaiterId,
-        lease: LeaseId,
-        measured: Measured,
-        effects: &mut Effects,
-    ) {
-        let mut whole_from = measured.whole_from;
-        if whole_from == NEVER {
-            let index = self.raft.last().index.next();
-            let whole = Checkpoint { lease, granted: measured.granted, left_ms: measured.ttl_ms };
-            if self.propose_own([Command::Checkpoint(vec![whole])], effects) == 0 {
-                self.pending.delay(waiter);
-                return;
-            }
-            mark!(LeaseRenoted);
-            whole_from = index;
-            let reign = self.lease_clock.reign.as_mut().expect("it reigns");
-            reign.look_at(lease, Measured { whole_from, ..measured });
-        }
-        self.pending.apply_first(BTreeSet::from([waiter]), whole_from);
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -7,14 +7,14 @@
 use std::collections::VecDeque;
 
 use lograft_raft::Configuration;
-use lograft_types::{Entry, EntryKind, LogIndex, Member, Membership};
+use lograft_types::{Entry, EntryKind, LogIndex, Member, Membership, NodeId};
 
 /// The memberships by index.
 ///
 /// # Invariants
 /// There is at least one, the indexes rise, and the first one is in force at the last index that was applied.
 #[derive(Debug)]
-pub(super) struct Memberships {
+pub(crate) struct Memberships {
     known: VecDeque<Membership>,
     /// The members of the latest one.
     members: Vec<Member>,
@@ -22,42 +22,46 @@ pub(super) struct Memberships {
 
 impl Memberships {
     /// Starts with the membership of the database file, and adds those of the entries after it.
-    pub(super) fn new<'e>(first: Membership, entries: impl IntoIterator<Item = &'e Entry>) -> Self {
+    pub(crate) fn new<'e>(first: Membership, entries: impl IntoIterator<Item = &'e Entry>) -> Self {
         let mut memberships = Self { known: VecDeque::from([first]), members: Vec::new() };
         memberships.append(entries);
-        memberships.tell_members();
+        memberships.list_members();
         memberships
     }
 
     /// The latest one, committed or not: it is in force.
-    pub(super) fn latest(&self) -> &Membership {
+    pub(crate) fn latest(&self) -> &Membership {
         self.known.back().expect("there is at least one")
     }
 
     /// The members of the latest one.
-    pub(super) fn members(&self) -> &[Member] {
+    pub(crate) fn members(&self) -> &[Member] {
         &self.members
     }
 
+    pub(crate) fn is_member(&self, id: NodeId) -> bool {
+        self.members.iter().any(|member| member.id == id)
+    }
+
     /// The membership in force at an index, which must not be lower than the last one applied.
-    pub(super) fn at(&self, index: LogIndex) -> &Membership {
+    pub(crate) fn at(&self, index: LogIndex) -> &Membership {
         let in_force = self.known.iter().rev().find(|membership| membership.index <= index);
         in_force.expect("the first one is in force at what was applied")
     }
 
     /// Whether one of them begins at one of these indexes.
-    pub(super) fn begins_within(&self, first: LogIndex, last: LogIndex) -> bool {
+    pub(crate) fn begins_within(&self, first: LogIndex, last: LogIndex) -> bool {
         self.known.iter().any(|membership| (first..=last).contains(&membership.index))
     }
 
     /// All of them, as the core knows them.
-    pub(super) fn configurations(&self) -> impl Iterator<Item = (LogIndex, Configuration)> {
+    pub(crate) fn configurations(&self) -> impl Iterator<Item = (LogIndex, Configuration)> {
         self.known.iter().map(|membership| (membership.index, configuration(membership)))
     }
 
     /// These entries were appended, and replace all from the first of them on. Returns whether the latest membership
     /// has changed.
-    pub(super) fn append<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) -> bool {
+    pub(crate) fn append<'e>(&mut self, entries: impl IntoIterator<Item = &'e Entry>) -> bool {
         let mut entries = entries.into_iter().peekable();
         let Some(first) = entries.peek().map(|entry| entry.id.index) else { return false };
         let before = self.known.len();
@@ -71,27 +75,27 @@ impl Memberships {
         }
         // Not with every write: this copies names and URLs.
         if is_new {
-            self.tell_members();
+            self.list_members();
         }
         is_new
     }
 
     /// An installed file covers the log up to `covered`: this membership is in force there. `is_alone`: the log has no
     /// later entries.
-    pub(super) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
+    pub(crate) fn install(&mut self, covered: LogIndex, membership: Membership, is_alone: bool) {
         self.known.retain(|known| known.index > covered && !is_alone);
         self.known.push_front(membership);
-        self.tell_members();
+        self.list_members();
     }
 
     /// This index was applied: forgets the memberships that were replaced by then.
-    pub(super) fn applied(&mut self, index: LogIndex) {
+    pub(crate) fn applied(&mut self, index: LogIndex) {
         while self.known.get(1).is_some_and(|next| next.index <= index) {
             self.known.pop_front();
         }
     }
 
-    fn tell_members(&mut self) {
+    fn list_members(&mut self) {
         let member = |member: &lograft_types::ConfiguredMember| Member {
             id: member.id,
             name: member.name.clone(),
@@ -104,12 +108,12 @@ impl Memberships {
 }
 
 /// The membership that an entry of the log holds.
-pub(super) fn decode(entry: &Entry) -> Membership {
+pub(crate) fn decode(entry: &Entry) -> Membership {
     Membership::decode(&entry.payload).expect("configurations are checked where they enter")
 }
 
 /// A membership as the core knows it.
-pub(super) fn configuration(membership: &Membership) -> Configuration {
+pub(crate) fn configuration(membership: &Membership) -> Configuration {
     let configuration = Configuration::new(membership.voters.iter().copied());
     let configuration = configuration.with_learners(membership.learners.iter().copied());
     if membership.is_joint() {
@@ -117,4 +121,10 @@ pub(super) fn configuration(membership: &Membership) -> Configuration {
     } else {
         configuration
     }
+}
+
+/// The names of these members, separated by commas.
+pub(crate) fn names(of: &Membership, ids: &[NodeId]) -> String {
+    let names: Vec<_> = ids.iter().filter_map(|id| of.member(*id)).map(|member| &*member.name).collect();
+    names.join(",")
 }

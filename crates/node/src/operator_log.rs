@@ -1,98 +1,155 @@
 //! What the node tells its operator: who leads, who is missing, who has lost something.
 
 use lograft_raft as raft;
-use lograft_raft::RoleName;
+use lograft_raft::{Raft, RoleName};
+use lograft_types::{Membership, NodeId, Term};
 use tracing::{info, warn};
 
-use super::Node;
-
-/// How long this node has known no leader.
-#[derive(Debug)]
-pub(super) struct Leaderless {
-    ticks: u32,
-    /// After this many ticks, the node warns the operator.
-    worrying_ticks: u32,
-    tick_ms: u64,
-}
+use crate::cluster_view::ClusterView;
+use crate::handover;
+use crate::memberships::names;
 
 /// An election takes one or two election timeouts. After this many without a leader, something is preventing one.
 const WORRYING_ELECTION_TIMEOUTS: u32 = 5;
 
-impl Leaderless {
-    pub(super) const fn new(timing: &raft::Config, tick_ms: u64) -> Self {
-        Self { ticks: 0, worrying_ticks: WORRYING_ELECTION_TIMEOUTS * timing.election_timeout_ticks, tick_ms }
-    }
+/// What was logged last, so that each state is logged once.
+#[derive(Debug)]
+pub(crate) struct OperatorLog {
+    role: (RoleName, Term),
+    /// For how many ticks this node has known no leader.
+    leaderless_ticks: u32,
+    /// The second leader that was refused, and its term.
+    second_leader: Option<(Term, NodeId)>,
+    /// The successor at the end of the last turn.
+    successor: Option<NodeId>,
+    /// This node leads although it cannot write.
+    is_unfit_leader: bool,
 }
 
-impl Node {
-    pub(super) fn on_loss(&mut self, loss: raft::Loss) {
-        *self.losses.entry(loss.peer).or_default() += 1;
-        warn!(
-            node = %self.name,
-            member = self.name_of(loss.peer),
-            acknowledged = %loss.acknowledged,
-            kept = %loss.kept,
-            "this member has lost entries that it had acknowledged as durable: is its disk broken, or was its data \
-             directory restored or emptied? It is sent the entries again"
-        );
+impl OperatorLog {
+    pub(crate) fn new(raft: &Raft) -> Self {
+        let role = (raft.role(), raft.term());
+        Self { role, leaderless_ticks: 0, second_leader: None, successor: None, is_unfit_leader: false }
     }
 
-    pub(super) fn tell_role(&mut self) {
-        self.role_since_ms = self.pending.now_ms();
-        let now = (self.raft.role(), self.raft.term());
-        let before = std::mem::replace(&mut self.told_role, now);
+    /// The role, the term or the leader has changed.
+    pub(crate) fn role_changed(&mut self, view: ClusterView<'_>) {
+        let (node, role, term) = (&view.config.name, view.raft.role(), view.raft.term());
+        let before = std::mem::replace(&mut self.role, (role, term));
         // Another leader would have a later term, so this one has stepped down by itself.
-        if before == (RoleName::Leader, now.1) && now.0 != RoleName::Leader {
+        if before == (RoleName::Leader, term) && role != RoleName::Leader {
             warn!(
-                node = %self.name,
-                term = now.1.get(),
+                %node,
+                term = term.get(),
                 "this node no longer leads: it has lost touch with a majority of the members"
             );
         }
-        let leader = self.raft.leader().map(|id| self.name_of(id));
-        info!(
-            node = %self.name,
-            term = self.raft.term().get(),
-            role = self.raft.role().as_str(),
-            leader = leader.unwrap_or("none"),
-            "role"
-        );
+        let leader = view.raft.leader().map_or("none", |id| view.name_of(id));
+        if before.0 == role {
+            info!(%node, term = term.get(), role = role.as_str(), leader, "the term or the leader changed");
+        } else {
+            info!(%node, term = term.get(), leader, "became {}", role.as_str());
+        }
     }
 
-    /// Whether the role has not lasted an election timeout yet.
-    pub(super) fn is_new_in_its_role(&self) -> bool {
-        self.pending.now_ms() < self.role_since_ms + self.election_timeout_ms
-    }
-
-    /// The names of the nodes in a halt: the core knows only their ids.
-    pub(super) fn names_in(&self, halt: &raft::Halt) -> String {
-        let ids = match halt {
-            raft::Halt::CommittedConflict { from, .. } => vec![*from],
-            raft::Halt::TwoLeaders { first, second, .. } => vec![*first, *second],
-        };
-        let named: Vec<String> = ids.iter().map(|id| format!("{id} is {}", self.name_of(*id))).collect();
-        named.join(", ")
-    }
-
-    /// Logs when this node has known no leader for long, and when it knows one again.
-    pub(super) fn watch_for_a_leader(&mut self) {
-        let Leaderless { ticks, worrying_ticks, tick_ms } = self.leaderless;
-        let waited_ms = u64::from(ticks) * tick_ms;
-        if let Some(leader) = self.raft.leader() {
-            self.leaderless.ticks = 0;
+    /// A tick has passed. Logs when this node has known no leader for long, and when it knows one again.
+    pub(crate) fn tick(&mut self, view: ClusterView<'_>) {
+        let ticks = self.leaderless_ticks;
+        let worrying_ticks = WORRYING_ELECTION_TIMEOUTS * view.config.raft.election_timeout_ticks;
+        let waited_ms = u64::from(ticks) * view.config.tick_ms;
+        if let Some(leader) = view.raft.leader() {
+            self.leaderless_ticks = 0;
             if ticks >= worrying_ticks {
-                info!(node = %self.name, leader = self.name_of(leader), waited_ms, "there is a leader again");
+                info!(node = %view.config.name, leader = view.name_of(leader), waited_ms, "there is a leader again");
             }
             return;
         }
-        self.leaderless.ticks = ticks.saturating_add(1);
+        self.leaderless_ticks = ticks.saturating_add(1);
         if ticks == worrying_ticks {
             warn!(
-                node = %self.name,
+                node = %view.config.name,
                 waited_ms,
                 "no leader: writes and linearizable reads cannot be served; does a majority of the members run, and can \
                  they reach each other?"
             );
         }
     }
+
+    /// Logs the successor when a handover begins.
+    pub(crate) fn check_handover(&mut self, view: ClusterView<'_>) {
+        let to = view.raft.handing_over_to();
+        if std::mem::replace(&mut self.successor, to) != to
+            && let Some(to) = to
+        {
+            info!(node = %view.config.name, to = view.name_of(to), "leadership is handed over");
+        }
+    }
+
+    /// Warns if this node keeps leading although it cannot write.
+    pub(crate) fn check_fitness(&mut self, view: ClusterView<'_>, is_disk_full: bool) {
+        let raft = view.raft;
+        let is_unfit = raft.is_leader() && !raft.can_write() && raft.handing_over_to().is_none();
+        if std::mem::replace(&mut self.is_unfit_leader, is_unfit) || !is_unfit {
+            return;
+        }
+        let what = if is_disk_full { "is full" } else { "does not finish a flush" };
+        let why = raft.successor().err().map(|refusal| handover::in_words(view, None, refusal));
+        warn!(
+            node = %view.config.name,
+            why = why.unwrap_or_default(),
+            "the disk of this leader {what}, and it leads on: nobody has taken over"
+        );
+    }
+
+    /// A node was refused that claims to lead a term which `first` leads.
+    pub(crate) fn second_leader(&mut self, view: ClusterView<'_>, term: Term, first: NodeId, second: NodeId) {
+        if self.second_leader.replace((term, second)) != Some((term, second)) {
+            warn!(
+                node = %view.config.name,
+                term = term.get(),
+                leader = view.name_of(first),
+                second = view.name_of(second),
+                "a node that does not prove who it is claims to lead this term, which has a leader: it is refused"
+            );
+        }
+    }
+}
+
+/// A member has lost entries that it had acknowledged.
+pub(crate) fn entries_lost(view: ClusterView<'_>, loss: raft::Loss) {
+    warn!(
+        node = %view.config.name,
+        member = view.name_of(loss.peer),
+        acknowledged = %loss.acknowledged,
+        kept = %loss.kept,
+        "this member has lost entries that it had acknowledged as durable: is its disk broken, or was its data \
+         directory restored or emptied? It is sent the entries again"
+    );
+}
+
+/// This node appends a configuration.
+pub(crate) fn configuration_appended(view: ClusterView<'_>, membership: &Membership) {
+    info!(
+        node = %view.config.name,
+        index = membership.index.get(),
+        voters = names(membership, &membership.voters),
+        outgoing = names(membership, &membership.outgoing),
+        learners = names(membership, &membership.learners),
+        "appends a configuration"
+    );
+}
+
+/// This node proposes a higher feature level.
+pub(crate) fn level_raised(view: ClusterView<'_>, level: u32) {
+    info!(node = %view.config.name, level, "every member understands more: the feature level rises");
+}
+
+/// The names of the nodes in a halt: the core knows only their ids.
+pub(crate) fn names_in(view: ClusterView<'_>, halt: &raft::Halt) -> String {
+    let ids = match halt {
+        raft::Halt::CommittedConflict { from, .. } => vec![*from],
+        raft::Halt::TwoLeaders { first, second, .. } => vec![*first, *second],
+    };
+    let named: Vec<String> = ids.iter().map(|id| format!("{id} is {}", view.name_of(*id))).collect();
+    named.join(", ")
 }

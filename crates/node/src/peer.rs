@@ -11,9 +11,9 @@ use lograft_types::{
     Membership, NodeId, Term,
 };
 
+use crate::database_file::SnapshotInfo;
 use crate::limits::LARGEST_COMMAND_BYTES;
 use crate::memberships::{configuration, decode};
-use crate::snapshots::SnapshotInfo;
 
 /// The sender and the recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ impl AppendRequest {
     }
 
     /// The request as the core sees it. `clipped`: some of its entries were cut off.
-    pub(super) fn for_core(&self, clipped: bool) -> raft::AppendEntries {
+    pub(crate) fn for_core(&self, clipped: bool) -> raft::AppendEntries {
         raft::AppendEntries {
             term: self.term,
             prev: self.prev,
@@ -107,7 +107,7 @@ impl AppendRequest {
 }
 
 /// An entry as the core sees it.
-pub(super) fn meta(entry: &Entry) -> EntryMeta {
+pub(crate) fn meta(entry: &Entry) -> EntryMeta {
     let size_bytes = u32::try_from(entry.payload.len()).expect("payloads are checked where they enter");
     EntryMeta { id: entry.id, size_bytes }
 }
@@ -352,7 +352,7 @@ impl PeerRequest {
 ///
 /// # Errors
 /// [`Refusal`], which names what does not fit.
-pub(super) fn check_response(response: &raft::Response) -> Result<(), Refusal> {
+pub(crate) fn check_response(response: &raft::Response) -> Result<(), Refusal> {
     match response {
         raft::Response::AppendEntries(answer) => {
             plausible("term", answer.term.get())?;

@@ -16,12 +16,13 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::{LogIndex, Member, NodeId, mark};
+use lograft_raft::Raft;
+use lograft_types::{EntryId, LogIndex, Member, Membership, NodeId, Term};
 
-use super::Node;
-use super::event::{Effects, HaltReason};
-use super::peer::Envelope;
-use super::stale_directory::DiskWatermark;
+use crate::config::NodeConfig;
+use crate::memberships::Memberships;
+use crate::peer::Envelope;
+use crate::stale_directory::DiskWatermark;
 
 /// The most introductions kept from nodes that are neither members nor the leader.
 ///
@@ -67,7 +68,7 @@ impl Introduction {
     }
 
     /// Whether it is small enough to be kept, and plain enough to be logged.
-    fn is_fit(&self) -> bool {
+    pub(crate) fn is_fit(&self) -> bool {
         let texts = || self.client_urls.iter().chain(&self.peer_urls).chain([&self.name]);
         // An empty URL takes space, too.
         let size_bytes: usize = texts().map(|text| text.len() + size_of::<String>()).sum();
@@ -101,22 +102,26 @@ struct Copied {
 
 /// See the [module](self).
 #[derive(Debug)]
-pub(super) struct Peers {
+pub(crate) struct Peers {
     introductions: BTreeMap<NodeId, Introduced>,
     /// The processes to which this node has links.
     links: BTreeMap<NodeId, Process>,
     /// The last copy of each node's directory.
     copies: BTreeMap<NodeId, Copied>,
-    /// Where the settings say that members are.
-    listed: Vec<(String, String)>,
+
     /// Counts the handshakes.
     handshakes: u64,
     /// The last leader that this node knew, itself included.
     leader: Option<NodeId>,
-    /// The peers last reported in [`Effects::peers`], and the incarnations of their directories; `None` before the first turn.
-    told: Option<(Vec<Member>, Vec<u64>)>,
+    /// The peers last reported, and the incarnations of their directories; `None` before the first turn.
+    reported: Option<(Vec<Member>, Vec<u64>)>,
     /// The peers may have changed since then.
     is_due: bool,
+    refused_messages: u64,
+    /// How often this node found that a member had lost entries that it had acknowledged.
+    losses: BTreeMap<NodeId, u64>,
+    /// The member whose acknowledgement has last raised the commit index.
+    last_of_majority: NodeId,
 }
 
 /// An introduction, and the number of the handshake that brought it.
@@ -130,25 +135,28 @@ struct Introduced {
 }
 
 impl Peers {
-    pub(super) fn new(listed: Vec<(String, String)>) -> Self {
+    pub(crate) fn new(this: NodeId) -> Self {
         Self {
             introductions: BTreeMap::new(),
             links: BTreeMap::new(),
             copies: BTreeMap::new(),
-            listed,
             handshakes: 0,
             leader: None,
-            told: None,
+            reported: None,
             is_due: true,
+            refused_messages: 0,
+            losses: BTreeMap::new(),
+            last_of_majority: this,
         }
     }
 
     /// What this node has said about itself.
-    pub(super) fn introduction(&self, id: NodeId) -> Option<&Introduction> {
+    pub(crate) fn introduction(&self, id: NodeId) -> Option<&Introduction> {
         self.introductions.get(&id).map(|known| &known.introduction)
     }
 
-    fn introduce(&mut self, id: NodeId, introduction: Introduction) {
+    /// A node introduces itself. It need not be a member here: a later configuration may have added it.
+    pub(crate) fn introduce(&mut self, id: NodeId, introduction: Introduction, memberships: &Memberships) {
         self.handshakes += 1;
         let watermark = DiskWatermark { incarnation: introduction.incarnation, ..DiskWatermark::default() };
         let known = self.introductions.remove(&id).map(|known| (known.watermark, known.last_heard_ms));
@@ -156,23 +164,46 @@ impl Peers {
             known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
         self.introductions.insert(id, Introduced { introduction, handshake, watermark, last_heard_ms });
-        self.is_due = true;
+        self.members_changed(memberships);
     }
 
-    /// What was heard of this node's disk.
-    pub(super) fn watermark(&self, id: NodeId) -> DiskWatermark {
-        self.introductions.get(&id).map(|known| known.watermark).unwrap_or_default()
+    /// What was heard of this node's disk. If it was nothing, the incarnation is that of the committed configuration, so
+    /// that each side of a link knows which directory the other one means.
+    pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
+        let watermark = self.introductions.get(&id).map(|known| known.watermark).unwrap_or_default();
+        let pinned = committed.member(id).map_or(0, |member| member.incarnation);
+        if pinned == 0 || pinned == watermark.incarnation {
+            watermark
+        } else {
+            DiskWatermark { incarnation: pinned, ..DiskWatermark::default() }
+        }
     }
 
-    /// A node has said something. Returns what was heard of its disk, if it has introduced itself.
-    pub(super) fn hear(&mut self, envelope: &Envelope, now_ms: u64) -> Option<&mut DiskWatermark> {
-        let known = self.introductions.get_mut(&envelope.from)?;
+    /// A message has passed all checks. Remembers when it came, and the term that it shows to be on the sender's disk.
+    pub(crate) fn received(&mut self, envelope: &Envelope, durable_term: Option<Term>, now_ms: u64) {
+        let Some(known) = self.introductions.get_mut(&envelope.from) else { return };
         known.last_heard_ms = Some(now_ms);
-        (known.watermark.incarnation == envelope.incarnation).then_some(&mut known.watermark)
+        if known.watermark.incarnation == envelope.incarnation {
+            known.watermark.term = known.watermark.term.max(durable_term.unwrap_or_default());
+        }
+    }
+
+    /// A peer has responded to this node as the leader. Remembers what it has acknowledged, as far as that is
+    /// committed: such entries are never replaced.
+    pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {
+        let Some((match_index, _)) = raft.progress(envelope.from) else { return };
+        let index = match_index.min(commit);
+        if let Some(Introduced { watermark, .. }) = self.introductions.get_mut(&envelope.from)
+            && watermark.incarnation == envelope.incarnation
+            && index > watermark.acknowledged.index
+            && let Ok(term) = raft.term_at(index)
+        {
+            watermark.acknowledged = EntryId::new(term, index);
+        }
     }
 
     /// A connection with this node has broken: its process may have ended.
-    pub(super) fn fall_silent(&mut self, id: NodeId) {
+    pub(crate) fn disconnected(&mut self, id: NodeId) {
         self.links.remove(&id);
         if let Some(known) = self.introductions.get_mut(&id) {
             known.last_heard_ms = None;
@@ -180,21 +211,21 @@ impl Peers {
     }
 
     /// This node has a link to this process.
-    pub(super) fn linked(&mut self, id: NodeId, process: Process) {
+    pub(crate) fn linked(&mut self, id: NodeId, process: Process) {
         self.links.insert(id, process);
     }
 
     /// Whether another process with the same data directory has said something since then, or this node has a link to it.
     /// Followers say nothing to each other, but each has links to all others.
-    pub(super) fn runs_already(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
+    pub(crate) fn runs_already(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
         let known = self.introductions.get(&id).filter(|known| known.last_heard_ms > Some(since_ms));
-        let watermark = known.map(|known| known.introduction.process());
-        linked.into_iter().chain(watermark).any(|other| process.is_copy_of(other))
+        let heard = known.map(|known| known.introduction.process());
+        linked.into_iter().chain(heard).any(|other| process.is_copy_of(other))
     }
 
     /// A process was refused, because it runs with a copy of this member's data directory.
-    pub(super) fn remember_copy(&mut self, id: NodeId, introduction: Introduction, now_ms: u64) {
+    pub(crate) fn remember_copy(&mut self, id: NodeId, introduction: Introduction, now_ms: u64) {
         if introduction.is_fit() {
             self.copies.retain(|_, copy| now_ms < copy.refused_ms + COPY_MS);
             self.copies.insert(id, Copied { introduction, refused_ms: now_ms });
@@ -202,102 +233,97 @@ impl Peers {
     }
 
     /// Where a process runs with a copy of this member's data directory: the URLs for its clients.
-    pub(super) fn copy_of(&self, id: NodeId, now_ms: u64) -> Vec<String> {
+    pub(crate) fn copy_of(&self, id: NodeId, now_ms: u64) -> Vec<String> {
         let copy = self.copies.get(&id).filter(|copy| now_ms < copy.refused_ms + COPY_MS);
         copy.map(|copy| copy.introduction.client_urls.clone()).unwrap_or_default()
     }
 
-    fn follow(&mut self, leader: Option<NodeId>) {
-        if leader.is_some() && self.leader != leader {
-            self.leader = leader;
-            self.is_due = true;
-        }
+    /// Counts a message that was refused.
+    pub(crate) fn count_refused(&mut self) {
+        self.refused_messages += 1;
     }
-}
 
-impl Node {
-    /// The members of the cluster as this node knows them, itself among them.
-    pub(super) fn members(&self) -> &[Member] {
-        self.memberships.members()
+    pub(crate) const fn refused_messages(&self) -> u64 {
+        self.refused_messages
+    }
+
+    /// This member has lost entries that it had acknowledged.
+    pub(crate) fn count_loss(&mut self, id: NodeId) {
+        *self.losses.entry(id).or_default() += 1;
+    }
+
+    pub(crate) fn losses(&self, id: NodeId) -> u64 {
+        self.losses.get(&id).copied().unwrap_or(0)
+    }
+
+    /// The acknowledgement of this member has raised the commit index.
+    pub(crate) fn completed_majority(&mut self, id: NodeId) {
+        self.last_of_majority = id;
+    }
+
+    pub(crate) const fn last_of_majority(&self) -> NodeId {
+        self.last_of_majority
     }
 
     /// The members, their names or their peer URLs have changed, or what is committed of them. Everything that changes
-    /// [`Self::members`] must call this.
-    pub(super) fn members_changed(&mut self) {
-        self.peers.is_due = true;
-        self.forget_outsiders();
-    }
-
-    fn is_member(&self, id: NodeId) -> bool {
-        self.members().iter().any(|member| member.id == id)
-    }
-
-    /// The name of a node, if it is known.
-    pub(super) fn name_of(&self, id: NodeId) -> &str {
-        match self.members().iter().find(|member| member.id == id) {
-            Some(member) => &member.name,
-            None => self.peers.introduction(id).map_or("?", |introduction| &introduction.name),
-        }
-    }
-
-    /// A node introduces itself. It need not be a member here: a later configuration may have added it.
-    pub(super) fn on_handshake(
-        &mut self,
-        from: NodeId,
-        introduction: Introduction,
-        watermark: &DiskWatermark,
-        effects: &mut Effects,
-    ) {
-        if !introduction.is_fit() || !watermark.is_plausible() {
-            self.refused_messages += 1;
-            return;
-        }
-        if self.has_forgotten(watermark) {
-            mark!(DirectoryOutdated);
-            let (name, witness) = (self.name.clone(), introduction.name);
-            effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
-            return;
-        }
-        self.peers.introduce(from, introduction);
-        self.forget_outsiders();
+    /// [`Memberships::members`] must call this.
+    pub(crate) fn members_changed(&mut self, memberships: &Memberships) {
+        self.is_due = true;
+        self.forget_outsiders(memberships);
     }
 
     /// Forgets the oldest introductions of outsiders beyond [`MAX_OUTSIDERS`].
-    fn forget_outsiders(&mut self) {
-        let known = self.peers.introductions.iter();
-        let outsiders = known.filter(|(id, _)| !self.is_member(**id) && self.peers.leader != Some(**id));
+    fn forget_outsiders(&mut self, memberships: &Memberships) {
+        let known = self.introductions.iter();
+        let outsiders = known.filter(|(id, _)| !memberships.is_member(**id) && self.leader != Some(**id));
         let mut oldest: Vec<_> = outsiders.map(|(id, known)| (known.handshake, *id)).collect();
         oldest.sort_unstable();
         oldest.truncate(oldest.len().saturating_sub(MAX_OUTSIDERS));
         for (_, id) in oldest {
-            self.peers.introductions.remove(&id);
+            self.introductions.remove(&id);
         }
     }
 
-    /// At the end of a turn: reports the peers if they have changed.
-    pub(super) fn tell_peers(&mut self, effects: &mut Effects) {
-        self.peers.follow(self.raft.leader());
-        if !std::mem::take(&mut self.peers.is_due) {
-            return;
+    /// At the end of a turn: the nodes to link with, if they have changed.
+    pub(crate) fn changed_links(
+        &mut self,
+        config: &NodeConfig,
+        memberships: &Memberships,
+        commit: LogIndex,
+        leader: Option<NodeId>,
+    ) -> Option<Vec<Member>> {
+        if leader.is_some() && self.leader != leader {
+            self.leader = leader;
+            self.is_due = true;
         }
-        let wanted = self.wanted_peers();
-        let incarnations = wanted.iter().map(|peer| self.watermark_of(peer.id).incarnation).collect();
-        let told = Some((wanted, incarnations));
-        if self.peers.told != told {
-            effects.peers = told.clone().map(|(wanted, _)| wanted);
-            self.peers.told = told;
+        if !std::mem::take(&mut self.is_due) {
+            return None;
         }
+        let committed = memberships.at(commit);
+        let wanted = self.wanted_peers(config, memberships, committed);
+        let incarnations = wanted.iter().map(|peer| self.watermark(peer.id, committed).incarnation).collect();
+        let links = (wanted, incarnations);
+        if self.reported.as_ref() == Some(&links) {
+            return None;
+        }
+        Some(self.reported.insert(links).0.clone())
     }
 
-    fn wanted_peers(&self) -> Vec<Member> {
-        let this = self.identity.node;
-        let others = self.members().iter().filter(|member| member.id != this);
-        let mut wanted: Vec<_> =
-            others.map(|member| Member { peer_urls: self.urls_of(member), ..member.clone() }).collect();
-        if let Some(leader) = self.peers.leader
+    fn wanted_peers(
+        &self,
+        config: &NodeConfig,
+        memberships: &Memberships,
+        committed: &Membership,
+    ) -> Vec<Member> {
+        let this = config.identity.node;
+        let others = memberships.members().iter().filter(|member| member.id != this);
+        let mut wanted: Vec<_> = others
+            .map(|member| Member { peer_urls: self.urls_of(member, config, committed), ..member.clone() })
+            .collect();
+        if let Some(leader) = self.leader
             && leader != this
-            && !self.is_member(leader)
-            && let Some(Introduction { name, peer_urls, .. }) = self.peers.introduction(leader)
+            && !memberships.is_member(leader)
+            && let Some(Introduction { name, peer_urls, .. }) = self.introduction(leader)
             && !peer_urls.is_empty()
         {
             wanted.push(Member { id: leader, name: name.clone(), peer_urls: peer_urls.clone() });
@@ -307,10 +333,10 @@ impl Node {
     }
 
     /// Where to look for a member, in this order.
-    fn urls_of(&self, member: &Member) -> Vec<String> {
-        let committed = self.committed_members().member(member.id).map(|member| &member.peer_urls);
-        let said = self.peers.introduction(member.id).map(|said| &said.peer_urls);
-        let listed = self.peers.listed.iter().filter(|(name, _)| *name == member.name).map(|(_, url)| url);
+    fn urls_of(&self, member: &Member, config: &NodeConfig, committed: &Membership) -> Vec<String> {
+        let committed = committed.member(member.id).map(|member| &member.peer_urls);
+        let said = self.introduction(member.id).map(|said| &said.peer_urls);
+        let listed = config.listed_peers.iter().filter(|(name, _)| *name == member.name).map(|(_, url)| url);
         let is_secure = |url: &String| url.starts_with("https://");
         let needs_tls = member.peer_urls.iter().any(is_secure);
         let mut urls = member.peer_urls.clone();
@@ -319,7 +345,7 @@ impl Node {
                 urls.push(url.clone());
             }
         }
-        if self.has_peer_tls {
+        if config.has_peer_tls {
             // Whoever has begun to speak TLS meanwhile is at the same place.
             let secure = |url: &String| Some(format!("https://{}", url.strip_prefix("http://")?));
             let secure: Vec<_> = urls.iter().filter_map(secure).filter(|url| !urls.contains(url)).collect();
@@ -328,6 +354,3 @@ impl Node {
         urls
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -15,21 +15,21 @@ use lograft_kv::{RequestMark, Selection};
 use lograft_raft::ReadId;
 use lograft_types::{EntryId, LeaseId, LogIndex, MemberChange, NodeId, Term};
 
-use super::event::{ClientToken, ForwardId, ForwardToken};
-use super::request::ClientResponse;
+use crate::event::{ForwardId, ForwardToken};
+use crate::request::{ClientResponse, ClientToken};
 
 /// A request that waits.
 #[derive(Debug)]
-pub(super) struct Waiter {
-    pub(super) operation: Operation,
-    pub(super) stage: Stage,
-    pub(super) timeout_ms: u64,
+pub(crate) struct Waiter {
+    pub(crate) operation: Operation,
+    pub(crate) stage: Stage,
+    pub(crate) timeout_ms: u64,
     deadline_tick: u64,
 }
 
 /// What is asked, and by whom.
 #[derive(Clone, Debug)]
-pub(super) enum Operation {
+pub(crate) enum Operation {
     /// A command, encoded.
     Write { payload: Bytes, origin: Origin },
     /// Nothing any more: this is the response, which waits until this node has applied what it tells. So whoever writes
@@ -49,7 +49,7 @@ pub(super) enum Operation {
 
 /// The kinds of requests, each of which is parked in a list of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Write,
     Read,
     Lease,
@@ -58,7 +58,7 @@ pub(super) enum Kind {
 }
 
 impl Operation {
-    pub(super) const fn kind(&self) -> Kind {
+    pub(crate) const fn kind(&self) -> Kind {
         match self {
             Self::Write { .. } | Self::Answered { .. } => Kind::Write,
             Self::Read { .. } | Self::ReadIndex { .. } => Kind::Read,
@@ -69,7 +69,7 @@ impl Operation {
     }
 
     /// Who asked.
-    pub(super) const fn origin(&self) -> Origin {
+    pub(crate) const fn origin(&self) -> Origin {
         match self {
             Self::Write { origin, .. }
             | Self::Lease { origin, .. }
@@ -83,7 +83,7 @@ impl Operation {
 
 /// What is read.
 #[derive(Clone, Debug)]
-pub(super) enum Read {
+pub(crate) enum Read {
     Get(Bytes),
     List(Selection),
     View,
@@ -95,7 +95,7 @@ pub(super) enum Read {
 
 /// Who asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(crate) enum Origin {
     /// A client of this node.
     Client(ClientToken),
     /// A peer that takes this node for the leader.
@@ -104,11 +104,11 @@ pub(super) enum Origin {
 
 /// Identifies a waiting request in the table; later requests have larger ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct WaiterId(u64);
+pub(crate) struct WaiterId(u64);
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// For a leader, for credit, or for the end of the turn.
     Parked,
     /// For the next tick: the leader did not take it just now.
@@ -129,23 +129,23 @@ pub(super) enum Stage {
 
 /// What a forwarded message was for.
 #[derive(Debug)]
-pub(super) enum ForwardedFor {
+pub(crate) enum ForwardedFor {
     Write(WaiterId),
     Reads(BTreeSet<WaiterId>),
     /// A handover, a change of the members, or a request for a lease.
-    Order(WaiterId),
+    Control(WaiterId),
 }
 
 /// Ticks since the node started, and how long one is.
 #[derive(Debug)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     now: u64,
     tick_ms: u64,
 }
 
 /// The table of all waiting requests.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(crate) struct Pending {
     clock: Clock,
     requests: BTreeMap<WaiterId, Waiter>,
     deadlines: BTreeSet<(u64, WaiterId)>,
@@ -163,7 +163,7 @@ pub(super) struct Pending {
 }
 
 impl Pending {
-    pub(super) fn new(tick_ms: u64) -> Self {
+    pub(crate) fn new(tick_ms: u64) -> Self {
         Self {
             clock: Clock { now: 0, tick_ms },
             requests: BTreeMap::new(),
@@ -182,19 +182,19 @@ impl Pending {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.requests.len()
     }
 
     /// Adds a request; it is parked until the end of the turn.
-    pub(super) fn park(&mut self, operation: Operation, timeout_ms: u64) {
+    pub(crate) fn park(&mut self, operation: Operation, timeout_ms: u64) {
         let kind = operation.kind();
         let id = self.insert(operation, Stage::Parked, timeout_ms);
         self.parked.entry(kind).or_default().insert(id);
     }
 
     /// Adds a read that every state of the map can serve from this entry on. It is served at the end of a turn.
-    pub(super) fn read_at(&mut self, index: LogIndex, operation: Operation, timeout_ms: u64) {
+    pub(crate) fn read_at(&mut self, index: LogIndex, operation: Operation, timeout_ms: u64) {
         let id = self.insert(operation, Stage::Applying(index), timeout_ms);
         self.applying.entry(index).or_default().insert(id);
     }
@@ -209,7 +209,7 @@ impl Pending {
     }
 
     /// A tick has passed: delayed requests are parked again. Returns the requests that have timed out.
-    pub(super) fn tick(&mut self) -> Vec<Waiter> {
+    pub(crate) fn tick(&mut self) -> Vec<Waiter> {
         self.clock.now += 1;
         for id in std::mem::take(&mut self.delayed) {
             let kind = self.set_stage(id, Stage::Parked);
@@ -226,7 +226,7 @@ impl Pending {
     }
 
     /// Ends the wait of a request. `None` if it was answered already.
-    pub(super) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
+    pub(crate) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
         let waiter = self.requests.remove(&id)?;
         self.deadlines.remove(&(waiter.deadline_tick, id));
         match waiter.stage {
@@ -239,7 +239,7 @@ impl Pending {
                 });
             }
             Stage::Forwarded(forward) => forget(&mut self.forwarded, forward, |purpose| match purpose {
-                ForwardedFor::Write(_) | ForwardedFor::Order(_) => true,
+                ForwardedFor::Write(_) | ForwardedFor::Control(_) => true,
                 ForwardedFor::Reads(waiters) => remove(waiters, id),
             }),
             Stage::Confirming(read) => forget(&mut self.confirming, read, |waiters| remove(waiters, id)),
@@ -251,29 +251,29 @@ impl Pending {
     }
 
     /// Ends the wait of all these requests.
-    pub(super) fn finish_all(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
+    pub(crate) fn finish_all(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         let ids: Vec<_> =
             self.requests.iter().filter(|(_, waiter)| which(waiter)).map(|(id, _)| *id).collect();
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 
     /// The parked requests of one kind, in order of arrival.
-    pub(super) fn parked(&self, kind: Kind) -> impl Iterator<Item = (WaiterId, &Waiter)> {
+    pub(crate) fn parked(&self, kind: Kind) -> impl Iterator<Item = (WaiterId, &Waiter)> {
         self.parked.get(&kind).into_iter().flatten().map(|id| (*id, &self.requests[id]))
     }
 
     /// All parked requests.
-    pub(super) fn all_parked(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
+    pub(crate) fn all_parked(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
         self.parked.values().flatten().map(|id| (*id, &self.requests[id]))
     }
 
     /// How long a request still waits, in milliseconds: the time that a leader has to handle it.
-    pub(super) fn left_ms(&self, waiter: &Waiter) -> u64 {
+    pub(crate) fn left_ms(&self, waiter: &Waiter) -> u64 {
         (waiter.deadline_tick - self.clock.now) * self.clock.tick_ms
     }
 
     /// The leases that somebody asks to keep alive.
-    pub(super) fn kept_alive(&self) -> BTreeSet<LeaseId> {
+    pub(crate) fn kept_alive(&self) -> BTreeSet<LeaseId> {
         let lease = |waiter: &Waiter| match waiter.operation {
             Operation::Lease { lease, keeps_alive: true, .. } => Some(lease),
             _ => None,
@@ -281,23 +281,23 @@ impl Pending {
         self.requests.values().filter_map(lease).collect()
     }
 
-    pub(super) fn get(&self, id: WaiterId) -> Option<&Waiter> {
+    pub(crate) fn get(&self, id: WaiterId) -> Option<&Waiter> {
         self.requests.get(&id)
     }
 
     /// A parked write became this entry.
-    pub(super) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
+    pub(crate) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
         self.unpark(id, Stage::Proposed(entry));
         self.proposed.entry(entry.index).or_default().push((entry.term, id));
     }
 
     /// The requests that wait for this index, each with the term in which it was proposed.
-    pub(super) fn take_proposed(&mut self, index: LogIndex) -> Vec<(Term, WaiterId)> {
+    pub(crate) fn take_proposed(&mut self, index: LogIndex) -> Vec<(Term, WaiterId)> {
         self.proposed.remove(&index).unwrap_or_default()
     }
 
     /// Takes a request that waits for this index or a lower one out of its list.
-    pub(super) fn take_proposed_through(&mut self, index: LogIndex) -> Option<WaiterId> {
+    pub(crate) fn take_proposed_through(&mut self, index: LogIndex) -> Option<WaiterId> {
         let mut first = self.proposed.first_entry().filter(|entry| *entry.key() <= index)?;
         let waiter = first.get_mut().pop().map(|(_, waiter)| waiter);
         if first.get().is_empty() {
@@ -307,16 +307,16 @@ impl Pending {
     }
 
     /// Milliseconds since the node started.
-    pub(super) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         self.clock.now * self.clock.tick_ms
     }
 
     /// Parked requests go to the leader under the returned id.
-    pub(super) fn forward(&mut self, purpose: ForwardedFor) -> ForwardId {
+    pub(crate) fn forward(&mut self, purpose: ForwardedFor) -> ForwardId {
         let id = ForwardId(self.next_forward);
         self.next_forward += 1;
         match &purpose {
-            ForwardedFor::Write(waiter) | ForwardedFor::Order(waiter) => {
+            ForwardedFor::Write(waiter) | ForwardedFor::Control(waiter) => {
                 self.unpark(*waiter, Stage::Forwarded(id));
             }
             ForwardedFor::Reads(waiters) => {
@@ -329,12 +329,12 @@ impl Pending {
         id
     }
 
-    pub(super) fn take_forwarded(&mut self, id: ForwardId) -> Option<ForwardedFor> {
+    pub(crate) fn take_forwarded(&mut self, id: ForwardId) -> Option<ForwardedFor> {
         self.forwarded.remove(&id)
     }
 
     /// Parked reads wait for this node's leadership to be confirmed.
-    pub(super) fn confirm(&mut self, waiters: BTreeSet<WaiterId>) -> ReadId {
+    pub(crate) fn confirm(&mut self, waiters: BTreeSet<WaiterId>) -> ReadId {
         let id = ReadId(self.next_read);
         self.next_read += 1;
         for waiter in &waiters {
@@ -344,12 +344,12 @@ impl Pending {
         id
     }
 
-    pub(super) fn take_confirming(&mut self, id: ReadId) -> BTreeSet<WaiterId> {
+    pub(crate) fn take_confirming(&mut self, id: ReadId) -> BTreeSet<WaiterId> {
         self.confirming.remove(&id).unwrap_or_default()
     }
 
     /// Reads that were taken from another list wait for this index to be applied.
-    pub(super) fn apply_first(&mut self, waiters: BTreeSet<WaiterId>, index: LogIndex) {
+    pub(crate) fn apply_first(&mut self, waiters: BTreeSet<WaiterId>, index: LogIndex) {
         for waiter in &waiters {
             self.set_stage(*waiter, Stage::Applying(index));
         }
@@ -357,7 +357,7 @@ impl Pending {
     }
 
     /// The leader's response to a forwarded write waits for this index to be applied. It was taken from its list.
-    pub(super) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
+    pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
         let Some(waiter) = self.requests.get_mut(&id) else { return };
         if let Origin::Client(token) = waiter.operation.origin() {
             waiter.operation = Operation::Answered { response: Box::new(response), token };
@@ -366,7 +366,7 @@ impl Pending {
     }
 
     /// Takes a read that has waited for this index or a lower one out of its list.
-    pub(super) fn take_applied(&mut self, applied: LogIndex) -> Option<WaiterId> {
+    pub(crate) fn take_applied(&mut self, applied: LogIndex) -> Option<WaiterId> {
         let mut first = self.applying.first_entry().filter(|entry| *entry.key() <= applied)?;
         let waiter = first.get_mut().pop_first();
         if first.get().is_empty() {
@@ -376,36 +376,36 @@ impl Pending {
     }
 
     /// A parked request waits for a handover to this node to succeed or fail.
-    pub(super) fn hand_over(&mut self, id: WaiterId, to: NodeId) {
+    pub(crate) fn hand_over(&mut self, id: WaiterId, to: NodeId) {
         self.unpark(id, Stage::HandingOver(to));
         self.handing_over.insert(id);
     }
 
     /// The requests that wait for leadership to be handed over.
-    pub(super) fn handing_over(&self) -> Vec<WaiterId> {
+    pub(crate) fn handing_over(&self) -> Vec<WaiterId> {
         self.handing_over.iter().copied().collect()
     }
 
     /// A request waits for the final configuration, now that its joint one was applied. It must not be in any list.
-    pub(super) fn change(&mut self, id: WaiterId, joint: LogIndex) {
+    pub(crate) fn change(&mut self, id: WaiterId, joint: LogIndex) {
         self.set_stage(id, Stage::Changing(joint));
         self.changing.insert(id);
     }
 
     /// The requests that wait for a final configuration.
-    pub(super) fn changing(&self) -> Vec<WaiterId> {
+    pub(crate) fn changing(&self) -> Vec<WaiterId> {
         self.changing.iter().copied().collect()
     }
 
     /// The leader did not take this request, so it is sent again after the next tick. Without the delay, the node would
     /// ask an unreachable leader in a tight loop. The request must have been taken from its list.
-    pub(super) fn delay(&mut self, id: WaiterId) {
+    pub(crate) fn delay(&mut self, id: WaiterId) {
         self.set_stage(id, Stage::Delayed);
         self.delayed.insert(id);
     }
 
     /// Whether every list is empty: nothing leaks.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         let Self {
             clock: _,
             requests,

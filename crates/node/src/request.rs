@@ -8,8 +8,11 @@ use lograft_raft::RoleName;
 use lograft_storage::database::DatabaseHeader;
 use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, NodeId, Revision, Term};
 
-use super::leases::LeaseTime;
-use super::snapshots::SnapshotInfo;
+use crate::database_file::SnapshotInfo;
+
+/// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientToken(pub u64);
 
 /// What a client asks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -170,6 +173,15 @@ impl ResponseBody {
             | Self::Exported(_) => 0,
         }
     }
+}
+
+/// What a leader says about the time of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaseTime {
+    /// How long it lives after it was granted or kept alive, in milliseconds.
+    pub ttl_ms: u64,
+    /// How much of that is left. After a keep-alive: the whole, counted from when the holder sent it.
+    pub left_ms: u64,
 }
 
 /// Why a request failed.

@@ -1,0 +1,54 @@
+//! What a node knows of its cluster, to be read by its parts.
+
+use lograft_raft::Raft;
+use lograft_types::{ConfiguredMember, LogIndex, Membership, NodeId};
+
+use crate::config::NodeConfig;
+use crate::memberships::Memberships;
+use crate::peers::Peers;
+
+/// The settings, the core, the members and the peers at one moment. It changes nothing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterView<'a> {
+    pub(crate) config: &'a NodeConfig,
+    pub(crate) raft: &'a Raft,
+    pub(crate) memberships: &'a Memberships,
+    pub(crate) peers: &'a Peers,
+    /// The last entry known to be committed.
+    pub(crate) commit: LogIndex,
+    /// Milliseconds since the node started.
+    pub(crate) now_ms: u64,
+}
+
+impl<'a> ClusterView<'a> {
+    /// The id of this node.
+    pub(crate) const fn id(self) -> NodeId {
+        self.config.identity.node
+    }
+
+    /// The latest membership, committed or not: it is in force.
+    pub(crate) fn latest(self) -> &'a Membership {
+        self.memberships.latest()
+    }
+
+    /// The membership as of the last entry known to be committed.
+    pub(crate) fn committed(self) -> &'a Membership {
+        self.memberships.at(self.commit)
+    }
+
+    /// The name of a node, if it is known.
+    pub(crate) fn name_of(self, id: NodeId) -> &'a str {
+        match self.memberships.members().iter().find(|member| member.id == id) {
+            Some(member) => &member.name,
+            None => self.peers.introduction(id).map_or("?", |introduction| &introduction.name),
+        }
+    }
+
+    /// The feature level of a member: the one it announced last, or else the one in the configuration.
+    pub(crate) fn level_of(self, member: &ConfiguredMember) -> u32 {
+        if member.id == self.id() {
+            return self.config.feature_level;
+        }
+        self.peers.introduction(member.id).map_or(member.feature_level, |said| said.feature_level)
+    }
+}

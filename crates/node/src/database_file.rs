@@ -1,0 +1,148 @@
+//! Database files as the node needs them: loads a map from one, checks one, and writes one that is checked.
+
+use std::path::Path;
+
+use lograft_kv::{BlockCheck, Store, StoreBlock, StoreCheck, StoreLines};
+use lograft_storage::Os;
+use lograft_storage::database::{
+    CheckLines, DatabaseBlock, DatabaseError, DatabaseFile, DatabaseHeader, DatabaseWriter, Lines, SnapshotId,
+};
+use lograft_types::EntryId;
+
+/// A database file, durable under its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotInfo {
+    /// What identifies it.
+    pub id: SnapshotId,
+    /// The last entry that it covers.
+    pub last: EntryId,
+    /// The keys in it.
+    pub keys: u64,
+    /// Its size in bytes.
+    pub size_bytes: u64,
+}
+
+impl<O: Os> From<&DatabaseFile<O>> for SnapshotInfo {
+    fn from(file: &DatabaseFile<O>) -> Self {
+        let header = file.header();
+        Self { id: file.id(), last: header.last, keys: header.keys, size_bytes: file.size_bytes() }
+    }
+}
+
+/// The lines of a store, as the writer of a database file takes them.
+pub fn database_lines(mut lines: StoreLines) -> Lines {
+    Box::new(move |out| {
+        lines.next(out);
+        Ok(())
+    })
+}
+
+/// Loads the map from a database file, on up to `threads` threads. Everything is checked: the bytes, the order of the
+/// keys, their number, and the state hash.
+///
+/// # Errors
+/// What is wrong with the file.
+pub fn load<O: Os>(file: &DatabaseFile<O>, threads: usize) -> Result<Store, DatabaseError> {
+    let blocks = read_blocks(file, threads, |block| block)?;
+    let header = file.header();
+    let store = Store::assemble(blocks, header.last.index, header.revision);
+    let store = store.map_err(|error| file.damaged(error.to_string()))?;
+    check(file, store.len() as u64, store.state_hash())?;
+    Ok(store)
+}
+
+/// Checks everything that [`load`] checks, without holding the map in memory.
+///
+/// # Errors
+/// What is wrong with the file.
+pub fn verify<O: Os>(file: &DatabaseFile<O>, threads: usize) -> Result<(), DatabaseError> {
+    let mut sums = StoreCheck::default();
+    for block in read_blocks(file, threads, BlockCheck::of)? {
+        sums.add(block).map_err(|error| file.damaged(error.to_string()))?;
+    }
+    check_sums(file, sums)
+}
+
+/// A writer of the database file of a state. What it reads back from the disk must pass the checks of [`load`]: once the
+/// file has its name, the log before it goes, and no bug that loses a line may go unseen until then.
+///
+/// # Panics
+/// As [`DatabaseWriter::new`].
+pub fn database_writer<O: Os>(os: O, dir: &Path, header: DatabaseHeader, lines: Lines) -> DatabaseWriter<O> {
+    let (mut sums, mut number) = (StoreCheck::default(), 0);
+    let check: CheckLines<O> = Box::new(move |file, block| {
+        let Some(block) = block else { return check_sums(file, std::mem::take(&mut sums)) };
+        let block = parse(file, number, &block)?;
+        number += 1;
+        sums.add(BlockCheck::of(block)).map_err(|error| file.damaged(error.to_string()))
+    });
+    DatabaseWriter::new(os, dir, header, lines, check)
+}
+
+fn check_sums<O: Os>(file: &DatabaseFile<O>, sums: StoreCheck) -> Result<(), DatabaseError> {
+    let keys = sums.keys();
+    let hash = sums.state_hash(file.header().revision).map_err(|error| file.damaged(error.to_string()))?;
+    check(file, keys, hash)
+}
+
+/// Checks that a file holds what its header says.
+fn check<O: Os>(file: &DatabaseFile<O>, keys: u64, state_hash: u128) -> Result<(), DatabaseError> {
+    let header = file.header();
+    if keys != header.keys {
+        return Err(file.damaged(format!("it has {keys} keys, its header says {}", header.keys)));
+    }
+    if state_hash != header.state_hash {
+        let expected = header.state_hash;
+        let reason = format!("its state hash is {state_hash:032x}, its header says {expected:032x}");
+        return Err(file.damaged(reason));
+    }
+    Ok(())
+}
+
+/// Reads the blocks of a file on several threads, and passes each to `make`.
+fn read_blocks<O: Os, T: Send>(
+    file: &DatabaseFile<O>,
+    threads: usize,
+    make: impl Fn(StoreBlock) -> T + Sync,
+) -> Result<Vec<T>, DatabaseError> {
+    let read = |number: usize| parse(file, number, &file.read_block(number)?).map(&make);
+    let blocks = file.blocks();
+    if threads <= 1 || blocks == 1 {
+        return (0..blocks).map(read).collect();
+    }
+    let share = blocks.div_ceil(threads);
+    let firsts: Vec<usize> = (0..blocks).step_by(share).collect();
+    std::thread::scope(|scope| {
+        let read = &read;
+        let workers: Vec<_> = firsts
+            .into_iter()
+            .map(|first| {
+                let numbers = first..(first + share).min(blocks);
+                scope.spawn(move || numbers.map(read).collect::<Result<Vec<T>, DatabaseError>>())
+            })
+            .collect();
+        let mut all = Vec::with_capacity(blocks);
+        for worker in workers {
+            let made = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            all.extend(made?);
+        }
+        Ok(all)
+    })
+}
+
+/// Parses the lines of the block with this number.
+fn parse<O: Os>(
+    file: &DatabaseFile<O>,
+    number: usize,
+    block: &DatabaseBlock,
+) -> Result<StoreBlock, DatabaseError> {
+    let parsed = StoreBlock::parse(&block.lines);
+    let parsed = parsed.map_err(|error| {
+        let reason = format!("block {number}: {error}");
+        if error.is_newer() { file.newer(reason) } else { file.damaged(reason) }
+    })?;
+    if parsed.len() as u64 != block.keys {
+        return Err(file.damaged(format!("block {number} has {} keys, not {}", parsed.len(), block.keys)));
+    }
+    Ok(parsed)
+}

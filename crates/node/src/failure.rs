@@ -1,0 +1,91 @@
+//! How a pending request fails: with an error that says what is known of its outcome.
+
+use lograft_types::{LogIndex, mark};
+
+use crate::event::Effects;
+use crate::pending::{Kind, Operation, Origin, Stage, Waiter};
+use crate::request::RequestError;
+
+/// Responds to a waiting request with an error, unless its response is there.
+pub(crate) fn refuse(waiter: &Waiter, error: RequestError, effects: &mut Effects) {
+    if let Operation::Answered { response, token } = &waiter.operation {
+        effects.client_responses.push((*token, Ok((**response).clone())));
+        return;
+    }
+    match waiter.operation.origin() {
+        Origin::Client(token) => effects.client_responses.push((token, Err(error))),
+        Origin::Peer(token) => effects.forward_responses.push((token, Err(error))),
+    }
+}
+
+pub(crate) fn timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> RequestError {
+    let waited_ms = waiter.timeout_ms;
+    match waiter.operation.kind() {
+        Kind::Write => write_timed_out(waiter, applied, commit),
+        Kind::Read | Kind::Lease if matches!(waiter.stage, Stage::Applying(_)) => {
+            RequestError::ReadBehind { waited_ms, applied }
+        }
+        Kind::Read | Kind::Lease => RequestError::ReadTimedOut { waited_ms },
+        Kind::HandOver | Kind::Change
+            if matches!(waiter.stage, Stage::Parked | Stage::Delayed | Stage::Confirming(_)) =>
+        {
+            RequestError::NoLeader { waited_ms }
+        }
+        kind @ (Kind::HandOver | Kind::Change) => {
+            unknown_outcome(Some(kind), format!("what came of it was not known within {waited_ms} ms"))
+        }
+    }
+}
+
+fn write_timed_out(waiter: &Waiter, applied: LogIndex, commit: LogIndex) -> RequestError {
+    let waited_ms = waiter.timeout_ms;
+    match waiter.stage {
+        Stage::Proposed(entry) if entry.index <= commit => {
+            let reason = format!(
+                "entry {} is committed, but this node still applies those before it: it has applied {applied} within \
+                 {waited_ms} ms",
+                entry.index
+            );
+            RequestError::UnknownOutcome { reason }
+        }
+        Stage::Proposed(_) => {
+            mark!(WriteExpired);
+            let reason =
+                format!("it is in the leader's log, but no majority confirmed it within {waited_ms} ms");
+            RequestError::UnknownOutcome { reason }
+        }
+        Stage::Forwarded(_) => RequestError::UnknownOutcome {
+            reason: format!("the leader did not respond within {waited_ms} ms"),
+        },
+        Stage::Parked
+        | Stage::Delayed
+        | Stage::Confirming(_)
+        | Stage::Applying(_)
+        | Stage::HandingOver(_)
+        | Stage::Changing(_) => RequestError::NoLeader { waited_ms },
+    }
+}
+
+/// Whether it is a write, or a change of the members, that has left this node.
+pub(crate) fn may_have_an_effect(waiter: &Waiter) -> bool {
+    matches!(waiter.stage, Stage::Proposed(_) | Stage::Forwarded(_) | Stage::Changing(_))
+        && matches!(waiter.operation.kind(), Kind::Write | Kind::Change)
+}
+
+/// The error for a request that waits when the node stops.
+pub(crate) fn shut_down(waiter: &Waiter) -> RequestError {
+    if may_have_an_effect(waiter) {
+        return RequestError::UnknownOutcome { reason: "the node is shutting down".to_owned() };
+    }
+    RequestError::ShuttingDown
+}
+
+/// The error for a handover or a change of the members whose outcome is not known here.
+pub(crate) fn unknown_outcome(kind: Option<Kind>, reason: String) -> RequestError {
+    match kind {
+        Some(Kind::Change) => RequestError::UnknownOutcome {
+            reason: format!("{reason}; `lograft member list` shows the members"),
+        },
+        _ => RequestError::NotHandedOver(format!("{reason}: ask for the status")),
+    }
+}

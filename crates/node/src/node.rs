@@ -1,0 +1,357 @@
+//! The [`Node`]: it owns the parts, and routes each event to them.
+//!
+//! The child modules are the wiring. They pass what one part returns on to the next one, to the core, or into the
+//! [`Effects`], and keep no state of their own.
+
+/// A [`ClusterView`](crate::cluster_view::ClusterView) of a node. A method would borrow the whole node, and then no part
+/// could change while it reads the view.
+macro_rules! view {
+    ($node:expr) => {
+        $crate::cluster_view::ClusterView {
+            config: &$node.config,
+            raft: &$node.raft,
+            memberships: &$node.memberships,
+            peers: &$node.peers,
+            commit: $node.applier.commit(),
+            now_ms: $node.pending.now_ms(),
+        }
+    };
+}
+
+mod apply;
+mod compaction;
+mod dispatch;
+mod expiry;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod members;
+mod responses;
+mod step;
+
+use lograft_kv::Store;
+use lograft_raft::{Input, LogView, Raft};
+use lograft_storage::{LogReport, Recovered};
+use lograft_types::{HardState, LogIndex, Membership, NodeId, mark};
+use step::Carried;
+
+use crate::applier::Applier;
+use crate::cache::EntryCache;
+use crate::config::{NodeConfig, StartState};
+use crate::credit::LogCredit;
+use crate::deletion_expiry::DeletionExpiry;
+use crate::event::{Effects, Event};
+use crate::failure::refuse;
+use crate::forwarding::Forwarding;
+use crate::handover::Fitness;
+use crate::leases::LeaseClock;
+use crate::memberships::Memberships;
+use crate::operator_log::OperatorLog;
+use crate::peer::Refusal;
+use crate::peers::{Introduction, Peers};
+use crate::pending::Pending;
+use crate::reconfiguration::Reconfiguration;
+use crate::request::{Header, Status};
+use crate::snapshots::Snapshots;
+use crate::stale_directory::DiskWatermark;
+use crate::status::{is_pinned, member_status};
+use crate::{failure, identity};
+
+/// A node. See the [crate].
+#[derive(Debug)]
+pub struct Node {
+    config: NodeConfig,
+    raft: Raft,
+    cache: EntryCache,
+    credit: LogCredit,
+    applier: Applier,
+    snapshots: Snapshots,
+    pending: Pending,
+    forwarding: Forwarding,
+    memberships: Memberships,
+    reconfiguration: Reconfiguration,
+    peers: Peers,
+    fitness: Fitness,
+    lease_clock: LeaseClock,
+    deletion_expiry: DeletionExpiry,
+    operator_log: OperatorLog,
+}
+
+impl Node {
+    /// Creates a node from the state of its database file and the recovered log, which continues that state. The first
+    /// turns apply the entries known to be committed. The node applies the rest once the cluster tells it that they are
+    /// committed.
+    ///
+    /// # Panics
+    /// If the log was not recovered with [`StartState::last`].
+    pub fn new(config: NodeConfig, state: StartState, recovered: Recovered, report: &LogReport) -> Self {
+        let StartState { store, membership, files } = state;
+        let memberships = Memberships::new(membership, &recovered.replay);
+        let configurations = memberships.configurations();
+        let log = LogView::new(recovered.log_start, configurations, recovered.entries.iter().copied());
+        let raft =
+            Raft::new(config.raft.clone(), recovered.hard_state, log, recovered.committed, config.seed);
+        if config.added_index > LogIndex::ZERO && raft.hard_state() == HardState::default() {
+            mark!(JoinerStarted);
+        }
+        Self {
+            cache: EntryCache::new(config.limits.entry_cache_bytes),
+            credit: LogCredit::new(report),
+            applier: Applier::new(store, recovered.committed, recovered.replay),
+            snapshots: Snapshots::new(files),
+            pending: Pending::new(config.tick_ms),
+            forwarding: Forwarding::default(),
+            memberships,
+            reconfiguration: Reconfiguration::new(config.seed),
+            peers: Peers::new(config.identity.node),
+            fitness: Fitness::default(),
+            lease_clock: LeaseClock::default(),
+            deletion_expiry: DeletionExpiry::default(),
+            operator_log: OperatorLog::new(&raft),
+            config,
+            raft,
+        }
+    }
+
+    /// Handles everything that has happened since the last turn, and returns everything that the outside must do.
+    ///
+    /// After a turn with [`Effects::halt`] the node must not be used again.
+    pub fn turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
+        let mut effects = Effects::default();
+        let mut has_ticked = false;
+        for event in events {
+            has_ticked |= matches!(event, Event::Ticks(_));
+            self.on_event(event, &mut effects);
+            if effects.halt.is_some() {
+                return effects;
+            }
+        }
+        if has_ticked {
+            self.measure_leases(&mut effects);
+        }
+        self.update_fitness(&mut effects);
+        self.dispatch(&mut effects);
+        self.operator_log.check_handover(view!(self));
+        self.apply_committed(&mut effects);
+        self.end_changes(&mut effects);
+        self.check_removal(&mut effects);
+        self.advance_snapshots(&mut effects);
+        effects.peers = self.peers.changed_links(
+            &self.config,
+            &self.memberships,
+            self.applier.commit(),
+            self.raft.leader(),
+        );
+        effects.wanted_credit_bytes = self.credit.take_wish();
+        effects
+    }
+
+    fn on_event(&mut self, event: Event, effects: &mut Effects) {
+        match event {
+            // Time has passed.
+            Event::Ticks(count) => self.on_ticks(count, effects),
+            // The log has flushed, or its credit has changed.
+            Event::Log(report) => self.on_log(&report, effects),
+            // A peer's request is checked first; only the core looks at its term.
+            Event::PeerRequest { envelope, reply_to, request } => {
+                self.on_peer_request(envelope, reply_to, request, effects);
+            }
+            // A response from a peer.
+            Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
+            // A peer is probably dead.
+            Event::StreamLost { from } => self.on_disconnected(from, Input::StreamLost { from }, effects),
+            // The messages on their way to a peer are lost.
+            Event::LinkLost { to } => self.on_disconnected(to, Input::LinkLost { to }, effects),
+            // This node has reached a peer.
+            Event::Linked { to, process } => self.peers.linked(to, process),
+            // Two processes run with one data directory.
+            Event::CopyRefused { from, introduction } => {
+                self.peers.remember_copy(from, introduction, self.pending.now_ms());
+            }
+            // An edge refused a message; it is counted here with all others.
+            Event::Refused => self.peers.count_refused(),
+            // A node introduces itself.
+            Event::Handshake { from, introduction, watermark } => {
+                self.on_handshake(from, introduction, &watermark, effects);
+            }
+            // A request from a client.
+            Event::Client { token, request, timeout_ms } => {
+                self.on_client(token, request, timeout_ms, effects)
+            }
+            // A peer forwards a request to this node as the leader.
+            Event::Forwarded { token, request, timeout_ms } => {
+                self.on_forwarded(token, request, timeout_ms, effects);
+            }
+            // The leader has responded, or will not.
+            Event::ForwardDone { id, result } => self.on_forward_done(id, result, effects),
+            // Entries have come back from the log.
+            Event::Loaded { entries } => self.on_loaded(entries, effects),
+            // An entry was applied on another thread.
+            Event::Applied(applied) => self.on_applied(applied, effects),
+            // A database file was written.
+            Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
+            // The map of an installed database file was loaded, or could not be.
+            Event::DatabaseLoaded { id, store } => self.on_database_loaded(id, store, effects),
+            // A peer did not get a database file.
+            Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
+            // A database file of this node is of no use.
+            Event::FileDamaged { id, reason } => self.snapshots.file_damaged(id, &reason, &self.config),
+            // The log lacks an entry that a peer needs.
+            Event::EntryDamaged { index, reason } => self.on_entry_damaged(index, reason, effects),
+            // This node is no longer a member.
+            Event::Removed { index } => {
+                mark!(RemovalTold);
+                effects.removed = Some(index);
+            }
+            // This node has taken the place of another cluster's member.
+            Event::Displaced { why } => self.on_displaced(why, effects),
+            // The node is about to stop, so another one should lead.
+            Event::Leaving => self.leave(effects),
+            // The free space on the disk was measured.
+            Event::Space { unfinished_bytes, free_bytes } => self.on_space(unfinished_bytes, free_bytes),
+        }
+    }
+
+    fn on_ticks(&mut self, count: u32, effects: &mut Effects) {
+        for joined in 0..count.min(self.config.max_joined_ticks()) {
+            if joined < self.config.max_core_ticks() {
+                self.step(Input::Tick, Carried::Nothing, effects);
+            }
+            self.tick(effects);
+        }
+    }
+
+    /// Time passes for the requests that wait, and for all that the node does by itself.
+    fn tick(&mut self, effects: &mut Effects) {
+        self.forwarding.tick();
+        self.time_out_requests(effects);
+        self.promote_learners(effects);
+        self.raise_feature_level(effects);
+        self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);
+        effects.committed = self.applier.record_commit().or(effects.committed);
+        self.expire_deletions(effects);
+        self.operator_log.tick(view!(self));
+    }
+
+    /// The node stops: fails all waiting requests, each with what is known of its outcome.
+    pub fn shut_down(&mut self) -> Effects {
+        let mut effects = Effects::default();
+        for waiter in self.pending.finish_all(|_| true) {
+            refuse(&waiter, failure::shut_down(&waiter), &mut effects);
+        }
+        self.fail_snapshot_requests("the node is shutting down", &mut effects);
+        effects
+    }
+
+    /// The core, for inspection.
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// The map, for inspection.
+    pub fn store(&self) -> &Store {
+        self.applier.store()
+    }
+
+    /// The map as of the last entry that was applied; `None` while that of an installed file is being loaded.
+    pub fn present_store(&self) -> Option<&Store> {
+        (!self.applier.is_replacing()).then(|| self.store())
+    }
+
+    /// The index up to which the map has applied the log.
+    pub fn applied(&self) -> LogIndex {
+        self.store().applied()
+    }
+
+    /// The node's place in the cluster's history, as of the last entry that it has applied.
+    pub fn present(&self) -> Header {
+        self.header(self.store().revision())
+    }
+
+    /// The members as of the last entry known to be committed. Joiners are judged by them.
+    pub fn committed_members(&self) -> &Membership {
+        self.memberships.at(self.applier.commit())
+    }
+
+    /// The name of the member whose acknowledgement has last completed a majority, while this node leads.
+    pub fn last_of_majority(&self) -> &str {
+        view!(self).name_of(self.peers.last_of_majority())
+    }
+
+    /// Whether this node is handing leadership over.
+    pub fn is_handing_over(&self) -> bool {
+        self.raft.handing_over_to().is_some()
+    }
+
+    /// Checks a node that introduces itself against the members as of the last entry known to be committed. Returns
+    /// what this node has heard of that node's disk.
+    ///
+    /// # Errors
+    /// If it means another data directory than this one. If the node was removed, or its feature level is too low. If the
+    /// member with its id has another data directory, or if another process with the same directory was heard within an
+    /// election timeout, or is linked with this node.
+    pub fn meet(
+        &self,
+        from: NodeId,
+        introduction: &Introduction,
+        watermark: &DiskWatermark,
+    ) -> Result<DiskWatermark, Refusal> {
+        identity::meet(view!(self), from, introduction, watermark)
+    }
+
+    /// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
+    pub fn removal_of(&self, node: NodeId, added_index: Option<LogIndex>) -> Option<Refusal> {
+        identity::removal_of(view!(self), node, added_index)
+    }
+
+    /// What this node has heard of another one's disk since it started. If it was nothing, the incarnation is that of the
+    /// committed configuration, so that each side of a link knows which directory the other one means.
+    pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
+        self.peers.watermark(node, self.committed_members())
+    }
+
+    /// Names something that the node has not finished, if there is anything.
+    pub fn unfinished(&self) -> Option<&'static str> {
+        let requests = (!self.pending.is_idle()).then_some("requests");
+        let handover = self.is_handing_over().then_some("a handover under way");
+        requests.or(handover).or(self.applier.unfinished()).or(self.snapshots.unfinished())
+    }
+
+    /// The status of the node and its cluster, as far as the node knows.
+    pub fn status(&self) -> Status {
+        let committed = self.committed_members();
+        let latest = self.memberships.latest();
+        let mut members: Vec<_> =
+            latest.members.iter().map(|member| member_status(view!(self), member, latest)).collect();
+        // People look for names. A member that is being removed comes before its replacement of the same name.
+        members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));
+        Status {
+            header: self.header(self.store().revision()),
+            name: self.config.name.clone(),
+            role: self.raft.role(),
+            leader: self.raft.leader(),
+            first_index: self.raft.first_index(),
+            last_index: self.raft.last().index,
+            persisted_index: self.raft.persisted_index(),
+            commit_index: self.applier.commit(),
+            applied_index: self.applied(),
+            state_hash: self.store().state_hash(),
+            keys: self.store().len() as u64,
+            leases: self.store().lease_count() as u64,
+            log_size_bytes: self.credit.log_size_bytes(),
+            database_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
+            database_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
+            pending_requests: self.pending.len() as u64,
+            refused_messages: self.peers.refused_messages(),
+            disk_full: self.credit.disk_full(),
+            all_pinned: committed.members.iter().all(is_pinned),
+            feature_level: committed.feature_level,
+            configuration_index: committed.index,
+            members,
+        }
+    }
+}
+
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,174 @@
+//! Feeds committed entries and installed database files to the applier, and passes on what they did.
+
+use lograft_kv::Store;
+use lograft_storage::database::SnapshotId;
+use lograft_types::{Entry, EntryId, EntryKind, mark};
+
+use super::Node;
+use super::step::Carried;
+use crate::applier::{AppliedCommand, AppliedEntry, Progress};
+use crate::cache;
+use crate::event::Effects;
+use crate::halt::HaltReason;
+
+/// A turn answers no more reads once it has listed this many keys, and applies no more entries once they have changed or
+/// compared so many.
+///
+/// 100,000: some ten milliseconds to list or compare, and some hundred to delete, so that heartbeats do not wait for clients
+/// that ask for much.
+const MAX_TURN_KEYS: usize = 100_000;
+
+impl Node {
+    /// Applies the committed entries that are in memory, as many as fit into a turn. Asks the log for those that are
+    /// not.
+    pub(super) fn apply_committed(&mut self, effects: &mut Effects) {
+        let (mut left_bytes, mut left_keys) = (self.config.limits.max_turn_bytes, MAX_TURN_KEYS);
+        if self.applier.is_replacing() {
+            return;
+        }
+        while self.applier.has_next() {
+            if left_bytes == 0 || left_keys == 0 {
+                mark!(ApplyingPaused);
+                effects.unfinished = true;
+                break;
+            }
+            let Some(entry) = self.applier.next_entry(&self.raft, &self.cache) else {
+                effects.load = Some(self.applier.load(&self.raft, self.config.limits.max_turn_bytes));
+                break;
+            };
+            left_bytes = left_bytes.saturating_sub(cache::weight(&entry));
+            match self.apply(&entry, effects) {
+                Ok(keys) => left_keys = left_keys.saturating_sub(keys),
+                Err(halt) => {
+                    effects.halt = Some(halt);
+                    return;
+                }
+            }
+        }
+        self.answer_reads(effects);
+    }
+
+    /// Answers the reads for which the map is fresh enough, as many as fit into a turn.
+    fn answer_reads(&mut self, effects: &mut Effects) {
+        let mut left_keys = MAX_TURN_KEYS;
+        while left_keys > 0 {
+            let Some(waiter) = self.pending.take_applied(self.applied()) else { return };
+            let keys = self.answer_read(waiter, effects);
+            left_keys = left_keys.saturating_sub(keys);
+        }
+        effects.unfinished = true;
+    }
+
+    /// Entries have come back from the log.
+    pub(super) fn on_loaded(&mut self, entries: Result<Vec<Entry>, String>, effects: &mut Effects) {
+        if let Err(halt) =
+            self.applier.loaded(entries).and_then(|entries| self.apply_loaded(&entries, effects))
+        {
+            effects.halt = Some(halt);
+        }
+    }
+
+    fn apply_loaded(&mut self, entries: &[Entry], effects: &mut Effects) -> Result<(), HaltReason> {
+        let mut left_keys = MAX_TURN_KEYS;
+        for entry in entries {
+            // What follows a long entry, or many of some length, is read again.
+            if self.applier.has_long_entry() || left_keys == 0 {
+                break;
+            }
+            left_keys = left_keys.saturating_sub(self.apply(entry, effects)?);
+        }
+        Ok(())
+    }
+
+    /// Applies an entry. Returns how many keys it has changed or compared.
+    fn apply(&mut self, entry: &Entry, effects: &mut Effects) -> Result<usize, HaltReason> {
+        match self.applier.apply(entry, &self.raft, &self.memberships, self.config.limits.long_entry_keys)? {
+            Progress::Applied(command) => {
+                self.command_applied(entry, &command, effects);
+                return Ok(command.keys);
+            }
+            Progress::Skipped => {
+                if entry.kind == EntryKind::Configuration {
+                    self.memberships.applied(entry.id.index);
+                }
+                self.answer_waiters(entry.id, None, effects);
+                self.snapshots.count_applied(entry, view!(self), &self.applier);
+            }
+            Progress::Long(long_entry) => effects.long_entry = Some(*long_entry),
+        }
+        Ok(0)
+    }
+
+    /// Passes what a command did on to the watches, the leases, and the request that proposed it.
+    fn command_applied(&mut self, entry: &Entry, command: &AppliedCommand, effects: &mut Effects) {
+        self.applier.move_changes(&mut effects.changes);
+        if command.has_jumped {
+            // Nothing that a watch knows of fits what follows.
+            effects.changes.clear();
+            effects.replaced = Some(self.store().revision());
+        }
+        self.lease_clock.applied(&command.outcome.effect, self.applier.store(), &self.config);
+        self.answer_waiters(entry.id, Some(&command.outcome), effects);
+        self.snapshots.count_applied(entry, view!(self), &self.applier);
+    }
+
+    /// A long entry was applied on another thread.
+    pub(super) fn on_applied(&mut self, applied: AppliedEntry, effects: &mut Effects) {
+        let Some(entry) = self.applier.take_long_entry(&applied) else {
+            effects.discarded = applied.into_store();
+            return;
+        };
+        match self.applier.adopt(applied) {
+            Ok((command, old)) => {
+                effects.discarded = Some(old);
+                self.command_applied(&entry, &command, effects);
+            }
+            Err(halt) => effects.halt = Some(halt),
+        }
+    }
+
+    /// The core has installed a file, which replaces this node's state.
+    pub(super) fn on_installed(&mut self, last: EntryId, carried: &Carried, effects: &mut Effects) {
+        let Carried::Install { file, membership } = carried else {
+            unreachable!("the core installs only what the step carried")
+        };
+        mark!(DatabaseInstalled);
+
+        self.cover_waiters(last.index, effects);
+
+        let is_alone = self.raft.last() == last;
+        if is_alone {
+            // The log was dropped, or ends there.
+            self.cache.clear();
+        }
+        self.memberships.install(last.index, membership.clone(), is_alone);
+        self.peers.members_changed(&self.memberships);
+        effects.discarded = Some(self.applier.begin_replacing(file.id));
+        effects.load_database = Some(file.id);
+        self.snapshots.installed(*file, view!(self), &self.credit);
+    }
+
+    /// The map of an installed file was loaded, or could not be.
+    pub(super) fn on_database_loaded(
+        &mut self,
+        id: SnapshotId,
+        store: Result<Box<Store>, String>,
+        effects: &mut Effects,
+    ) {
+        if !self.applier.awaits(id) {
+            // A newer file was installed meanwhile.
+            mark!(LoadOvertaken);
+            effects.discarded = store.ok().map(|store| *store);
+            return;
+        }
+        match store {
+            Ok(store) => {
+                self.applier.replace(*store);
+                effects.replaced = Some(self.store().revision());
+                self.answer_snapshot_requests(effects);
+                self.snapshots.prune();
+            }
+            Err(why) => effects.halt = Some(HaltReason::UnreadableDatabase { index: id.index, why }),
+        }
+    }
+}

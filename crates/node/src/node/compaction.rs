@@ -1,0 +1,132 @@
+//! Carries out what [`Snapshots`](crate::snapshots::Snapshots) decides: writes database files, compacts the log, and sends
+//! files to peers.
+
+use lograft_raft::Input;
+use lograft_types::{LogIndex, NodeId, Term};
+
+use super::Node;
+use super::step::Carried;
+use crate::database_file::SnapshotInfo;
+use crate::event::{Effects, SnapshotFailure};
+use crate::request::{ClientToken, RequestError, ResponseBody};
+use crate::snapshots::database_header;
+
+impl Node {
+    /// At the end of a turn: starts to write the clone whose turn has come, and drops what nobody needs.
+    pub(super) fn advance_snapshots(&mut self, effects: &mut Effects) {
+        self.snapshots.take_if_due(view!(self), &self.applier);
+        effects.snapshot = self.snapshots.start_writing(self.raft.persisted_index());
+        if self.snapshots.start_compaction() {
+            if let Some(through) = self.snapshots.unreadable_prefix(&self.raft) {
+                self.compact_through(through, effects);
+            }
+            let state_bytes = self.store().size_bytes();
+            if let Some(through) = self.snapshots.covered_prefix(view!(self), state_bytes, &self.credit) {
+                self.compact_through(through, effects);
+            }
+        }
+        if !self.applier.is_replacing() {
+            effects.kept_files = self.snapshots.start_pruning(self.raft.persisted_index());
+        }
+    }
+
+    fn compact_through(&mut self, through: LogIndex, effects: &mut Effects) {
+        self.step(Input::Compact { through }, Carried::Nothing, effects);
+        effects.compact = Some(through);
+    }
+
+    /// A database file was written, or could not be.
+    pub(super) fn on_snapshot_written(
+        &mut self,
+        result: Result<SnapshotInfo, SnapshotFailure>,
+        effects: &mut Effects,
+    ) {
+        match result {
+            Ok(info) => {
+                self.snapshots.written(info, view!(self), &self.credit);
+                self.answer_snapshot_requests(effects);
+            }
+            Err(SnapshotFailure { reason }) => {
+                self.snapshots.not_written(&reason, &self.config);
+                self.fail_snapshot_requests(&reason, effects);
+            }
+        }
+    }
+
+    /// A client wants a database file that covers everything applied so far.
+    pub(super) fn on_snapshot_request(&mut self, token: ClientToken, effects: &mut Effects) {
+        // While an installed file is being loaded, that file is the answer.
+        let covered = self.applier.covered();
+        if covered == LogIndex::ZERO {
+            effects.client_responses.push((token, Err(RequestError::NothingApplied)));
+            return;
+        }
+        self.snapshots.request(token, covered);
+        self.answer_snapshot_requests(effects);
+    }
+
+    /// Responds to clients whose file is written.
+    pub(super) fn answer_snapshot_requests(&mut self, effects: &mut Effects) {
+        for (token, file) in self.snapshots.serve_requests(view!(self), &self.applier) {
+            let response = self.response(self.store().revision(), ResponseBody::Snapshot(file));
+            effects.client_responses.push((token, Ok(response)));
+        }
+    }
+
+    pub(super) fn fail_snapshot_requests(&mut self, reason: &str, effects: &mut Effects) {
+        for token in self.snapshots.abandon_requests() {
+            let error = RequestError::SnapshotFailed { reason: reason.to_owned() };
+            effects.client_responses.push((token, Err(error)));
+        }
+    }
+
+    /// A client wants the contents of a file that covers everything applied so far, because none can be written.
+    pub(super) fn on_export_request(&self, token: ClientToken, effects: &mut Effects) {
+        let result = if self.applier.is_replacing() {
+            Err(RequestError::SnapshotFailed { reason: "the node loads an installed map".to_owned() })
+        } else if self.applied() == LogIndex::ZERO {
+            Err(RequestError::NothingApplied)
+        } else {
+            let header = database_header(view!(self), self.store());
+            let exported = ResponseBody::Exported(Box::new((header, self.store().clone())));
+            Ok(self.response(self.store().revision(), exported))
+        };
+        effects.client_responses.push((token, result));
+    }
+
+    /// Starts a transfer to each of these peers, which need a database file.
+    pub(super) fn send_files(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
+        for to in peers {
+            match self.snapshots.file_to_send(&self.raft) {
+                Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
+                // The core asks again.
+                None => self.on_transfer_failed(to, self.raft.term(), effects),
+            }
+        }
+    }
+
+    /// A transfer ended without a response.
+    pub(super) fn on_transfer_failed(&mut self, to: NodeId, term: Term, effects: &mut Effects) {
+        self.snapshots.transfer_failed(to, term);
+        self.step(Input::SnapshotFailed { to, term }, Carried::Nothing, effects);
+    }
+
+    /// An entry that a peer needs cannot be read from the log.
+    pub(super) fn on_entry_damaged(&mut self, index: LogIndex, reason: String, effects: &mut Effects) {
+        if let Err(halt) = self.snapshots.entry_damaged(index, reason, view!(self), &self.applier) {
+            effects.halt = Some(halt);
+        }
+    }
+
+    /// The free space on the disk was measured.
+    pub(super) fn on_space(&mut self, unfinished_bytes: u64, free_bytes: u64) {
+        let state_bytes = self.store().size_bytes();
+        self.snapshots.space_measured(
+            free_bytes,
+            unfinished_bytes,
+            state_bytes,
+            &mut self.credit,
+            &self.config,
+        );
+    }
+}

@@ -1,0 +1,252 @@
+//! Where requests go: into the log, to the leader, or straight to the map.
+//!
+//! Every request except a serializable read is parked first. At the end of each turn all parked requests move on
+//! together. On the leader, writes become one batch and reads share one confirmation. Elsewhere they go to the leader,
+//! one hop. Without a leader they stay parked until there is one, or until they time out.
+
+use std::collections::BTreeSet;
+
+use lograft_kv::Command;
+use lograft_raft::Input;
+use lograft_types::{EntryId, EntryKind, Membership, mark};
+
+use super::Node;
+use super::step::Carried;
+use crate::credit;
+use crate::credit::Admission;
+use crate::event::{Effects, ForwardRequest, ForwardToken};
+use crate::feature_level::check_level;
+use crate::memberships::names;
+use crate::pending::{Kind, Operation, Origin, Read};
+use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
+
+/// How many confirmations may be under way at a time. A round that nobody waits for any more still counts: before a
+/// leader's first entry is committed, no round ends.
+///
+/// 1024: enough for one round per turn during several network round trips.
+const MAX_READ_ROUNDS: usize = 1024;
+
+impl Node {
+    pub(super) fn on_client(
+        &mut self,
+        token: ClientToken,
+        request: ClientRequest,
+        timeout_ms: u64,
+        effects: &mut Effects,
+    ) {
+        let (read, consistency) = match request {
+            ClientRequest::Write(command) => {
+                if let Err(error) = check_level(view!(self), &command) {
+                    effects.client_responses.push((token, Err(error)));
+                    return;
+                }
+                let operation = Operation::Write { payload: command.encode(), origin: Origin::Client(token) };
+                self.pending.park(operation, timeout_ms);
+                return;
+            }
+            ClientRequest::Get { key, consistency } => (Read::Get(key), consistency),
+            ClientRequest::List { selection, consistency } => (Read::List(selection), consistency),
+            ClientRequest::View { consistency } => (Read::View, consistency),
+            ClientRequest::Lease { lease, keeps_alive } => {
+                let origin = Origin::Client(token);
+                self.pending.park(Operation::Lease { lease, keeps_alive, origin }, timeout_ms);
+                return;
+            }
+            ClientRequest::HandOver { to } => {
+                self.pending.park(Operation::HandOver { to, origin: Origin::Client(token) }, timeout_ms);
+                return;
+            }
+            ClientRequest::ChangeMembers(changes) => {
+                self.pending.park(Operation::Change { changes, origin: Origin::Client(token) }, timeout_ms);
+                return;
+            }
+            ClientRequest::Members => {
+                let membership = self.committed_members().clone();
+                self.answer_members(token, membership, effects);
+                return;
+            }
+            ClientRequest::NewestMembers => {
+                let membership = self.memberships.latest().clone();
+                self.answer_members(token, membership, effects);
+                return;
+            }
+            ClientRequest::Barrier => (Read::Barrier, Consistency::Linearizable),
+            ClientRequest::WasDone(request) => (Read::WasDone(request), Consistency::Linearizable),
+            ClientRequest::Snapshot => {
+                self.on_snapshot_request(token, effects);
+                return;
+            }
+            ClientRequest::Export => {
+                self.on_export_request(token, effects);
+                return;
+            }
+        };
+        match consistency {
+            Consistency::Linearizable => self.pending.park(Operation::Read { read, token }, timeout_ms),
+            // A List may take a while, so one turn does not serve all of them. While the map is being replaced, no read
+            // is served.
+            Consistency::Serializable
+                if matches!(read, Read::List(_))
+                    || self.applier.is_replacing()
+                    || self.applied() < self.applier.commit_at_start() =>
+            {
+                self.pending.read_at(
+                    self.applier.commit_at_start(),
+                    Operation::Read { read, token },
+                    timeout_ms,
+                );
+            }
+            Consistency::Serializable => {
+                effects.client_responses.push((token, Ok(self.read(&read))));
+            }
+        }
+    }
+
+    fn answer_members(&self, token: ClientToken, membership: Membership, effects: &mut Effects) {
+        let response = self.response(self.store().revision(), ResponseBody::Members(membership));
+        effects.client_responses.push((token, Ok(response)));
+    }
+
+    pub(super) fn on_forwarded(
+        &mut self,
+        token: ForwardToken,
+        request: ForwardRequest,
+        timeout_ms: u64,
+        effects: &mut Effects,
+    ) {
+        // One hop: a node that does not lead says so, and the sender finds out who does.
+        if !self.raft.is_leader() {
+            effects.forward_responses.push((token, Err(self.not_leader())));
+            return;
+        }
+        let operation = match request {
+            ForwardRequest::Write(payload) => Operation::Write { payload, origin: Origin::Peer(token) },
+            ForwardRequest::ReadIndex => Operation::ReadIndex { token },
+            ForwardRequest::Lease { lease, keeps_alive } => {
+                Operation::Lease { lease, keeps_alive, origin: Origin::Peer(token) }
+            }
+            ForwardRequest::HandOver(to) => Operation::HandOver { to, origin: Origin::Peer(token) },
+            ForwardRequest::Change(changes) => Operation::Change { changes, origin: Origin::Peer(token) },
+        };
+        self.forwarding.received();
+        self.pending.park(operation, timeout_ms);
+    }
+
+    /// Moves all parked requests on.
+    pub(super) fn dispatch(&mut self, effects: &mut Effects) {
+        self.end_handovers(effects);
+        if self.raft.is_leader() {
+            self.hand_over_parked(effects);
+            self.configure_if_due(effects);
+            self.change_parked(effects);
+            // During a handover, writes wait for the next leader.
+            if self.raft.takes_proposals() && self.raise_revision(effects) {
+                self.propose_parked(effects);
+            }
+            self.confirm_parked(effects);
+        } else {
+            for waiter in self.forwarding.stranded(&self.pending) {
+                self.fail(waiter, self.not_leader(), effects);
+            }
+            if let Some(leader) = self.raft.leader() {
+                effects.forwards.extend(self.forwarding.forward(leader, &mut self.pending));
+            }
+        }
+    }
+
+    /// The writes of this turn become one batch, as far as the credit goes.
+    fn propose_parked(&mut self, effects: &mut Effects) {
+        let mut left_bytes = self.credit.available_bytes();
+        let full = self.raft.full_majority();
+        let takes_commands = self.credit.takes_commands() && full.is_empty();
+        let mut waiters = Vec::new();
+        let mut payloads = Vec::new();
+        let mut refused = Vec::new();
+        for (id, waiter) in self.pending.parked(Kind::Write) {
+            let Operation::Write { payload, .. } = &waiter.operation else { continue };
+            let cost = credit::cost(EntryKind::Normal, payload);
+            let is_free = takes_commands && self.credit.leaves_the_reserve(cost, left_bytes);
+            if !is_free && !Command::decode(payload).is_ok_and(|command| command.only_deletes()) {
+                refused.push(id);
+                continue;
+            }
+            match self.credit.admit(cost, left_bytes) {
+                Admission::Now => {
+                    left_bytes -= cost;
+                    waiters.push(id);
+                    payloads.push(payload.clone());
+                }
+                Admission::Soon => break,
+                Admission::Later => {}
+                Admission::Never => refused.push(id),
+            }
+        }
+        let names = match self.credit.takes_commands() && !full.is_empty() {
+            true => names(self.memberships.latest(), &full),
+            false => self.config.name.clone(),
+        };
+        for waiter in refused {
+            mark!(LogFull);
+            let error = RequestError::DiskFull { node: names.clone() };
+            self.fail(waiter, error, effects);
+        }
+        if payloads.is_empty() {
+            return;
+        }
+        let first = EntryId::new(self.raft.term(), self.raft.last().index.next());
+        for (waiter, place) in waiters.into_iter().zip(0..) {
+            self.pending.proposed(waiter, EntryId::new(first.term, first.index.plus(place)));
+        }
+        let sizes_bytes = payloads.iter().map(size_of_payload).collect();
+        self.step(Input::Propose { sizes_bytes }, Carried::Proposals(payloads), effects);
+    }
+
+    /// Proposes commands of the node itself, as many as the log has room for now. Returns how many.
+    pub(super) fn propose_own(
+        &mut self,
+        commands: impl IntoIterator<Item = Command>,
+        effects: &mut Effects,
+    ) -> usize {
+        if !self.raft.takes_proposals() {
+            return 0;
+        }
+        let mut left_bytes = self.credit.available_bytes();
+        let takes_commands = self.credit.takes_commands() && self.raft.full_majority().is_empty();
+        let mut payloads = Vec::new();
+        for command in commands {
+            let payload = command.encode();
+            let cost = credit::cost(EntryKind::Normal, &payload);
+            // The end of a lease makes room. Without its new revision, a restored cluster does not begin.
+            let is_free = takes_commands || command.only_deletes() || matches!(command, Command::Bump { .. });
+            if !is_free || self.credit.admit(cost, left_bytes) != Admission::Now {
+                break;
+            }
+            left_bytes -= cost;
+            payloads.push(payload);
+        }
+        let count = payloads.len();
+        if count > 0 {
+            let sizes_bytes = payloads.iter().map(size_of_payload).collect();
+            self.step(Input::Propose { sizes_bytes }, Carried::Proposals(payloads), effects);
+        }
+        count
+    }
+
+    /// The linearizable reads and the keep-alives of this turn share one confirmation of this node's leadership. While too many
+    /// confirmations are under way, the reads stay parked and share a later one.
+    fn confirm_parked(&mut self, effects: &mut Effects) {
+        if self.raft.pending_reads() >= MAX_READ_ROUNDS {
+            return;
+        }
+        let parked = self.pending.parked(Kind::Read).chain(self.pending.parked(Kind::Lease));
+        let reads: BTreeSet<_> = parked.map(|(id, _)| id).collect();
+        if !reads.is_empty() {
+            let id = self.pending.confirm(reads);
+            self.step(Input::Read { id }, Carried::Nothing, effects);
+        }
+    }
+}
+
+fn size_of_payload(payload: &bytes::Bytes) -> u32 {
+    u32::try_from(payload.len()).expect("payloads are checked where they enter")
+}

@@ -1,0 +1,236 @@
+//! Carries out changes of the members and of the leader, and stops a node that is no member any more.
+
+use std::collections::BTreeSet;
+
+use lograft_raft::{HandoverRefusal, Input};
+use lograft_types::{EntryId, LogIndex, Membership};
+
+use super::Node;
+use super::step::Carried;
+use crate::credit::Admission;
+use crate::event::{Effects, ForwardResponse};
+use crate::halt::HaltReason;
+use crate::memberships::configuration;
+use crate::pending::{Kind, Operation, Stage, WaiterId};
+use crate::reconfiguration::Plan;
+use crate::request::RequestError;
+use crate::{handover, identity, operator_log, reconfiguration};
+
+impl Node {
+    /// On a leader: appends the configuration that is due, if there is one.
+    pub(super) fn configure_if_due(&mut self, effects: &mut Effects) {
+        if let Some(membership) = self.reconfiguration.due(view!(self)) {
+            self.configure(membership, effects);
+        }
+    }
+
+    /// On a leader, before it proposes anything else: raises the revision if this restored cluster has just begun. Returns
+    /// whether other commands may follow.
+    pub(super) fn raise_revision(&mut self, effects: &mut Effects) -> bool {
+        let revision = self.store().revision();
+        let Some(bump) = self.reconfiguration.revision_bump(view!(self), revision) else { return true };
+        let is_proposed = self.propose_own([bump], effects) == 1;
+        if is_proposed {
+            self.reconfiguration.revision_raised(self.raft.term());
+        }
+        is_proposed
+    }
+
+    /// A tick has passed: gives the learners that have caught up their votes.
+    pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
+        let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
+        if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for) {
+            self.configure(membership, effects);
+        }
+    }
+
+    /// A tick has passed: if every member understands more than the cluster uses, the feature level rises.
+    pub(super) fn raise_feature_level(&mut self, effects: &mut Effects) {
+        if let Some(next) = reconfiguration::higher_level(view!(self))
+            && self.credit.admit_configuration(&next) == Admission::Now
+        {
+            operator_log::level_raised(view!(self), next.feature_level);
+            self.configure(next, effects);
+        }
+    }
+
+    fn configure(&mut self, membership: Membership, effects: &mut Effects) {
+        let payload = membership.encode().expect("it was checked, or is a part of one that was");
+        let size_bytes = u32::try_from(payload.len()).expect("memberships are bounded");
+        operator_log::configuration_appended(view!(self), &membership);
+        let configuration = configuration(&membership);
+        let carried = Carried::Configuration(payload.into());
+        self.step(Input::Configure { configuration, size_bytes }, carried, effects);
+        if !membership.voters.contains(&self.config.identity.node) {
+            // Once this is committed, another node leads.
+            self.checkpoint_before_handover(effects);
+        }
+    }
+
+    /// Begins the requested changes.
+    pub(super) fn change_parked(&mut self, effects: &mut Effects) {
+        if !self.raft.takes_changes() {
+            // The next leader takes them, or this one once an entry of its own term is committed.
+            return;
+        }
+        let parked: Vec<_> = self.pending.parked(Kind::Change).map(|(id, _)| id).collect();
+        let mut unchanged = BTreeSet::new();
+        for waiter in parked {
+            let Some(Operation::Change { changes, .. }) =
+                self.pending.get(waiter).map(|waiter| &waiter.operation)
+            else {
+                continue;
+            };
+            let changes = changes.clone();
+            match self.reconfiguration.plan(view!(self), &changes) {
+                Ok(Plan::Done) => {
+                    unchanged.insert(waiter);
+                }
+                Ok(Plan::Wait) => {}
+                Ok(Plan::HandOver(to)) => {
+                    // The request goes to the next leader.
+                    self.step(Input::HandOver { to }, Carried::Nothing, effects);
+                }
+                Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
+                    Admission::Now => {
+                        let entry = EntryId::new(self.raft.term(), membership.index);
+                        self.pending.proposed(waiter, entry);
+                        self.configure(membership, effects);
+                    }
+                    Admission::Never => {
+                        self.fail(waiter, RequestError::DiskFull { node: self.config.name.clone() }, effects);
+                    }
+                    Admission::Soon | Admission::Later => {}
+                },
+                Err(why) => self.fail(waiter, RequestError::NotChanged(why), effects),
+            }
+        }
+        if !unchanged.is_empty() {
+            // A leader that has been replaced does not know the latest members.
+            let id = self.pending.confirm(unchanged);
+            self.step(Input::Read { id }, Carried::Nothing, effects);
+        }
+    }
+
+    /// There was nothing to change, and this node has led since then. Answers the request, unless something else has changed
+    /// meanwhile: then the request is looked at again.
+    pub(super) fn answer_unchanged(&mut self, waiter: WaiterId, effects: &mut Effects) {
+        let Some(Operation::Change { changes, .. }) =
+            self.pending.get(waiter).map(|waiter| waiter.operation.clone())
+        else {
+            return;
+        };
+        if matches!(self.reconfiguration.plan(view!(self), &changes), Ok(Plan::Done)) {
+            let response = ForwardResponse::Changed(self.memberships.latest().clone());
+            self.respond(waiter, Ok(response), effects);
+        } else {
+            self.pending.delay(waiter);
+        }
+    }
+
+    /// Answers the requests whose change has ended.
+    pub(super) fn end_changes(&mut self, effects: &mut Effects) {
+        let changing = self.pending.changing();
+        if changing.is_empty() || self.applier.is_replacing() {
+            // The old map has applied less than the installed file, whose membership is the first one known.
+            return;
+        }
+        let now = self.memberships.at(self.applied());
+        if now.is_joint() {
+            return;
+        }
+        let response = ForwardResponse::Changed(now.clone());
+        let index = now.index;
+        for waiter in changing {
+            let begun = self.pending.get(waiter).map(|waiter| waiter.stage);
+            if matches!(begun, Some(Stage::Changing(begun)) if begun < index) {
+                self.respond(waiter, Ok(response.clone()), effects);
+            }
+        }
+    }
+
+    /// Begins the requested handovers.
+    pub(super) fn hand_over_parked(&mut self, effects: &mut Effects) {
+        let parked: Vec<_> = self.pending.parked(Kind::HandOver).map(|(id, _)| id).collect();
+        for waiter in parked {
+            let Some(Operation::HandOver { to, .. }) =
+                self.pending.get(waiter).map(|waiter| &waiter.operation)
+            else {
+                continue;
+            };
+            let successor = match *to {
+                Some(to) => self.raft.may_hand_over_to(to).map(|()| to),
+                None => self.raft.successor(),
+            };
+            match successor {
+                Ok(to) => {
+                    self.pending.hand_over(waiter, to);
+                    self.checkpoint_before_handover(effects);
+                    self.step(Input::HandOver { to }, Carried::Nothing, effects);
+                }
+                // Whoever asks again has what they want.
+                Err(HandoverRefusal::LeadsAlready) => {
+                    let (leader, term) = (self.config.identity.node, self.raft.term());
+                    self.respond(waiter, Ok(ForwardResponse::HandedOver { leader, term }), effects);
+                }
+                Err(refusal) => {
+                    let error = RequestError::NotHandedOver(handover::in_words(view!(self), *to, refusal));
+                    self.fail(waiter, error, effects);
+                }
+            }
+        }
+    }
+
+    /// The node is about to stop.
+    pub(super) fn leave(&mut self, effects: &mut Effects) {
+        self.checkpoint_before_handover(effects);
+        self.step(Input::Leave, Carried::Nothing, effects);
+    }
+
+    /// Answers the requests that waited for a handover, if it has ended.
+    pub(super) fn end_handovers(&mut self, effects: &mut Effects) {
+        if self.is_handing_over() {
+            return;
+        }
+        let Some(leader) = self.raft.leader() else { return };
+        for waiter in self.pending.handing_over() {
+            let Some(Stage::HandingOver(to)) = self.pending.get(waiter).map(|waiter| waiter.stage) else {
+                continue;
+            };
+            let result = handover::check_result(view!(self), to, leader);
+            let result = result.map(|()| ForwardResponse::HandedOver { leader, term: self.raft.term() });
+            self.respond(waiter, result, effects);
+        }
+    }
+
+    /// Tells the core whether the disk has space and the state is there.
+    pub(super) fn update_fitness(&mut self, effects: &mut Effects) {
+        let is_disk_full = self.credit.disk_full();
+        for input in self.fitness.update(self.applier.is_replacing(), is_disk_full) {
+            self.step(input, Carried::Nothing, effects);
+        }
+        self.operator_log.check_fitness(view!(self), is_disk_full);
+    }
+
+    /// At the end of a turn: says whether this node was removed. If so, clients can ask another node for everything but
+    /// the writes that have left this one.
+    pub(super) fn check_removal(&mut self, effects: &mut Effects) {
+        if !self.raft.is_leader() {
+            let known =
+                identity::removed_at(view!(self), self.config.identity.node, Some(self.config.added_index));
+            effects.removed = effects.removed.or(known);
+        }
+        if effects.removed.is_some() {
+            self.turn_away(effects);
+        }
+    }
+
+    /// This node has taken the place of another cluster's member. Only a node that founded a cluster by itself can have done
+    /// so by mistake.
+    pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
+        let is_founder = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
+        if is_founder && self.memberships.members().len() == 1 {
+            effects.halt = Some(HaltReason::Displaced(why));
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Responds to pending requests: when their entry is applied, when the leader has responded, when the map is fresh enough
+//! to be read, or when they fail.
+
+use std::collections::BTreeSet;
+
+use lograft_kv::Outcome;
+use lograft_raft::ReadOutcome;
+use lograft_types::{EntryId, LogIndex, Revision, mark};
+
+use super::Node;
+use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse, ForwardToken};
+use crate::failure::{may_have_an_effect, refuse, timed_out, unknown_outcome};
+use crate::forwarding::Reply;
+use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
+use crate::request::{ClientResponse, Header, RequestError, ResponseBody};
+
+impl Node {
+    /// The request that proposed this entry gets its outcome; any that proposed another one at its index
+    /// learns that it was replaced.
+    pub(super) fn answer_waiters(&mut self, id: EntryId, outcome: Option<&Outcome>, effects: &mut Effects) {
+        for (term, waiter) in self.pending.take_proposed(id.index) {
+            let is_change =
+                self.pending.get(waiter).is_some_and(|waiter| waiter.operation.kind() == Kind::Change);
+            if is_change && term == id.term {
+                self.pending.change(waiter, id.index);
+                continue;
+            }
+            let Some(waiter) = self.pending.finish(waiter) else { continue };
+            match outcome {
+                Some(outcome) if term == id.term => {
+                    self.respond_applied(waiter.operation.origin(), id, outcome.clone(), effects);
+                }
+                _ => {
+                    mark!(WaiterReplaced);
+                    refuse(&waiter, RequestError::Replaced, effects);
+                }
+            }
+        }
+    }
+
+    /// Responds to a write: this entry was applied, with this outcome.
+    fn respond_applied(&self, origin: Origin, id: EntryId, outcome: Outcome, effects: &mut Effects) {
+        match origin {
+            Origin::Client(token) => {
+                let response = self.response(outcome.revision, ResponseBody::Applied(outcome));
+                effects.client_responses.push((token, Ok(response)));
+            }
+            Origin::Peer(token) => {
+                effects.forward_responses.push((token, Ok(ForwardResponse::Applied { id, outcome })));
+            }
+        }
+    }
+
+    /// The leader has responded to a forwarded request, or will not.
+    pub(super) fn on_forward_done(
+        &mut self,
+        id: ForwardId,
+        result: Result<ForwardResponse, ForwardFailure>,
+        effects: &mut Effects,
+    ) {
+        match self.forwarding.done(id, result, &mut self.pending) {
+            Some(Reply::Applied { waiter, index, outcome }) => {
+                let response = self.response(outcome.revision, ResponseBody::Applied(outcome));
+                // With a full disk, this node does not get there, and its clients read elsewhere.
+                let index = if self.credit.disk_full() { LogIndex::ZERO } else { index };
+                self.pending.answered(waiter, response, index);
+            }
+            Some(Reply::Final { waiter, result }) => self.respond(waiter, result, effects),
+            None => {}
+        }
+    }
+
+    /// Passes the leader's response to a control request on to whoever asked: a client, or a peer.
+    pub(super) fn respond(
+        &mut self,
+        waiter: WaiterId,
+        result: Result<ForwardResponse, RequestError>,
+        effects: &mut Effects,
+    ) {
+        let Some(waiter) = self.pending.finish(waiter) else { return };
+        match waiter.operation.origin() {
+            Origin::Peer(token) => effects.forward_responses.push((token, result)),
+            Origin::Client(token) => {
+                let result = result.and_then(|response| {
+                    let body = match response {
+                        ForwardResponse::HandedOver { leader, term } => {
+                            ResponseBody::HandedOver { leader, term }
+                        }
+                        ForwardResponse::Changed(membership) => ResponseBody::Members(membership),
+                        ForwardResponse::Lease(time) => ResponseBody::Lease(time),
+                        ForwardResponse::Applied { .. } | ForwardResponse::ReadAt(_) => {
+                            let reason = "the leader's response does not fit the request".to_owned();
+                            return Err(unknown_outcome(Some(waiter.operation.kind()), reason));
+                        }
+                    };
+                    Ok(self.response(self.store().revision(), body))
+                });
+                effects.client_responses.push((token, result));
+            }
+        }
+    }
+
+    pub(super) fn on_read_outcome(&mut self, outcome: ReadOutcome, effects: &mut Effects) {
+        match outcome {
+            ReadOutcome::ReadAt { id, index } => {
+                let mut local = BTreeSet::new();
+                for waiter in self.pending.take_confirming(id) {
+                    let kind = self.pending.get(waiter).map(|waiter| waiter.operation.kind());
+                    if kind == Some(Kind::Change) {
+                        self.answer_unchanged(waiter, effects);
+                        continue;
+                    }
+                    match self.forward_token(waiter) {
+                        Some(token) => {
+                            self.pending.finish(waiter);
+                            effects.forward_responses.push((token, Ok(ForwardResponse::ReadAt(index))));
+                        }
+                        None => {
+                            local.insert(waiter);
+                        }
+                    }
+                }
+                if !local.is_empty() {
+                    self.pending.apply_first(local, index);
+                }
+            }
+            ReadOutcome::Lost { id } => {
+                for waiter in self.pending.take_confirming(id) {
+                    let origin = self.pending.get(waiter).map(|waiter| waiter.operation.origin());
+                    if matches!(origin, Some(Origin::Peer(_))) {
+                        let error = self.not_leader();
+                        self.fail(waiter, error, effects);
+                    } else {
+                        self.pending.delay(waiter);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The peer's token, if this request waits for a read index on behalf of a peer.
+    fn forward_token(&self, waiter: WaiterId) -> Option<ForwardToken> {
+        match self.pending.get(waiter)?.operation {
+            Operation::ReadIndex { token } => Some(token),
+            Operation::Read { .. }
+            | Operation::Answered { .. }
+            | Operation::Write { .. }
+            | Operation::Lease { .. }
+            | Operation::HandOver { .. }
+            | Operation::Change { .. } => None,
+        }
+    }
+
+    /// Answers a read for which the map is fresh enough. Returns how many keys the read has listed.
+    pub(super) fn answer_read(&mut self, waiter: WaiterId, effects: &mut Effects) -> usize {
+        if self.pending.get(waiter).is_some_and(|waiter| waiter.operation.kind() == Kind::Lease) {
+            self.answer_lease(waiter, effects);
+            return 0;
+        }
+        let Some(waiter) = self.pending.finish(waiter) else { return 0 };
+        let (read, token) = match waiter.operation {
+            Operation::Read { read, token } => (read, token),
+            Operation::Answered { response, token } => {
+                let guard = self.store().guard().cloned();
+                effects.client_responses.push((token, Ok(ClientResponse { guard, ..*response })));
+                return 0;
+            }
+            _ => unreachable!("nothing else waits for an index to be applied"),
+        };
+        let response = self.read(&read);
+        let keys = match &response.body {
+            ResponseBody::Listed(page) => page.items.len(),
+            _ => 0,
+        };
+        effects.client_responses.push((token, Ok(response)));
+        keys
+    }
+
+    pub(super) fn read(&self, read: &Read) -> ClientResponse {
+        let body = match read {
+            Read::Get(key) => {
+                let stored = self.store().get(key);
+                ResponseBody::Got(stored.map(|stored| stored.clone().of(key)))
+            }
+            Read::List(selection) => ResponseBody::Listed(self.store().page(selection)),
+            Read::View => ResponseBody::Viewed(Box::new(self.store().clone())),
+            Read::Barrier => ResponseBody::Reached,
+
+            Read::WasDone(request) => ResponseBody::WasDone(self.applier.may_have_done(request)),
+        };
+        self.response(self.store().revision(), body)
+    }
+
+    /// Fails the requests that have timed out, each with what is known of its outcome.
+    pub(super) fn time_out_requests(&mut self, effects: &mut Effects) {
+        for waiter in self.pending.tick() {
+            let error = timed_out(&waiter, self.applied(), self.applier.commit());
+            refuse(&waiter, error, effects);
+        }
+    }
+
+    /// Fails the writes that wait for entries up to `covered`. A database file covers these entries, so this node does
+    /// not apply them and cannot know what became of the writes.
+    pub(super) fn cover_waiters(&mut self, covered: LogIndex, effects: &mut Effects) {
+        while let Some(waiter) = self.pending.take_proposed_through(covered) {
+            mark!(WaiterCovered);
+            let reason =
+                format!("this node has taken over a database file up to entry {covered} instead of its log");
+            self.fail(waiter, RequestError::UnknownOutcome { reason }, effects);
+        }
+    }
+
+    /// This node answers nothing more by itself: fails all requests but the writes that have left it.
+    pub(super) fn turn_away(&mut self, effects: &mut Effects) {
+        for waiter in self.pending.finish_all(|waiter| !may_have_an_effect(waiter)) {
+            refuse(&waiter, RequestError::ShuttingDown, effects);
+        }
+    }
+
+    pub(super) fn fail(&mut self, waiter: WaiterId, error: RequestError, effects: &mut Effects) {
+        if let Some(waiter) = self.pending.finish(waiter) {
+            refuse(&waiter, error, effects);
+        }
+    }
+
+    pub(super) fn not_leader(&self) -> RequestError {
+        RequestError::NotLeader { node: self.config.identity.node, leader: self.raft.leader() }
+    }
+
+    /// A response from the present state.
+    pub(super) fn response(&self, revision: Revision, body: ResponseBody) -> ClientResponse {
+        ClientResponse { header: self.header(revision), body, guard: self.store().guard().cloned() }
+    }
+
+    pub(super) fn header(&self, revision: Revision) -> Header {
+        Header {
+            cluster: self.config.identity.cluster,
+            node: self.config.identity.node,
+            term: self.raft.term(),
+            revision,
+        }
+    }
+}

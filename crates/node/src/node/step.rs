@@ -1,0 +1,291 @@
+//! Steps of the core: what goes in from the log and from the peers, and what the node makes of the results.
+
+use lograft_raft as raft;
+use lograft_raft::{Input, NewEntries, Outgoing, ReplyTo};
+use lograft_storage::LogReport;
+use lograft_types::{Entry, EntryId, EntryKind, LogWrite, Membership, NodeId, mark};
+
+use super::Node;
+use crate::database_file::SnapshotInfo;
+use crate::event::Effects;
+use crate::halt::HaltReason;
+use crate::memberships::configuration;
+use crate::peer::{Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal};
+use crate::peers::Introduction;
+use crate::stale_directory::DiskWatermark;
+use crate::{identity, operator_log, peer, stale_directory};
+
+/// The payloads that a step of the core may turn into entries.
+pub(super) enum Carried {
+    Nothing,
+    /// A leader's entries.
+    Request(Vec<Entry>),
+    /// Commands of this turn.
+    Proposals(Vec<bytes::Bytes>),
+    /// A configuration, encoded.
+    Configuration(bytes::Bytes),
+    /// A leader's database file.
+    Install {
+        file: SnapshotInfo,
+        membership: Membership,
+    },
+}
+
+impl Node {
+    /// Steps the core and carries out what concerns the node itself.
+    pub(super) fn step(&mut self, input: Input, carried: Carried, effects: &mut Effects) {
+        let stepped = self.raft.step(input);
+        if let Some(last) = stepped.installed {
+            self.on_installed(last, &carried, effects);
+        }
+        // The write first: messages of the same step carry its entries.
+        if let Some(write) = stepped.write {
+            self.write(write, carried, effects);
+        }
+        for message in stepped.messages {
+            self.send(message, effects);
+        }
+        if let Some(commit) = stepped.committed {
+            let changes_members = self.memberships.begins_within(self.applier.commit().next(), commit);
+            self.applier.committed(commit);
+            if changes_members {
+                self.peers.members_changed(&self.memberships);
+            }
+        }
+        for outcome in stepped.reads {
+            self.on_read_outcome(outcome, effects);
+        }
+        if let Some(loss) = stepped.loss {
+            self.peers.count_loss(loss.peer);
+            operator_log::entries_lost(view!(self), loss);
+        }
+        if stepped.changed {
+            self.reconfiguration.role_changed(self.pending.now_ms());
+            self.operator_log.role_changed(view!(self));
+        }
+        if !stepped.snapshots.is_empty() {
+            self.send_files(stepped.snapshots, effects);
+        }
+        if let Some(halt) = stepped.halt {
+            effects.halt =
+                Some(HaltReason::Protocol { names: operator_log::names_in(view!(self), &halt), halt });
+        }
+    }
+
+    fn write(&mut self, write: raft::Write, carried: Carried, effects: &mut Effects) {
+        let entries = match (write.entries, carried) {
+            (NewEntries::Nothing, _) => Vec::new(),
+            (NewEntries::NoOp { id }, _) => {
+                vec![Entry { id, kind: EntryKind::NoOp, payload: bytes::Bytes::new() }]
+            }
+            (NewEntries::FromRequest { first }, Carried::Request(mut entries)) => {
+                entries.retain(|entry| entry.id.index >= first);
+                entries
+            }
+            (NewEntries::Proposals { first }, Carried::Proposals(payloads)) => {
+                let ids = (0..).map(|place| EntryId::new(first.term, first.index.plus(place)));
+                let made = ids.zip(payloads);
+                made.map(|(id, payload)| Entry { id, kind: EntryKind::Normal, payload }).collect()
+            }
+            (NewEntries::Configuration { id }, Carried::Configuration(payload)) => {
+                vec![Entry { id, kind: EntryKind::Configuration, payload }]
+            }
+            (append, _) => unreachable!("the core appends only what the step carried, not {append:?}"),
+        };
+        if self.memberships.append(&entries) {
+            self.peers.members_changed(&self.memberships);
+        }
+        let raft::Write { seq, hard_state, reset, entries: _ } = write;
+        let write = LogWrite { seq, hard_state, reset, entries, committed: self.applier.commit() };
+        self.cache.replace(&write.entries, self.raft.persisted_index());
+        self.snapshots.appended(self.credit.spent(&write));
+        effects.writes.push(write);
+    }
+
+    fn send(&mut self, message: Outgoing, effects: &mut Effects) {
+        match message {
+            Outgoing::Request { to, request: raft::Request::RequestVote(vote) } => {
+                effects.messages.push((to, PeerMessage::Vote(vote)));
+            }
+            Outgoing::Request { to, request: raft::Request::TimeoutNow(request) } => {
+                effects.messages.push((to, PeerMessage::TimeoutNow(request)));
+            }
+            Outgoing::Request { request: raft::Request::InstallSnapshot(_), .. } => {
+                unreachable!("the core names the peers that need a file, and their edge speaks to them")
+            }
+            Outgoing::Request { to, request: raft::Request::AppendEntries(request) } => {
+                let message = if request.entries.is_empty() {
+                    PeerMessage::Heartbeat(request)
+                } else {
+                    let cached = self.cache.payloads(&request.entries);
+                    PeerMessage::Append {
+                        payloads: cached.map_or(Payloads::InLog, Payloads::Cached),
+                        request,
+                    }
+                };
+                effects.messages.push((to, message));
+            }
+            Outgoing::Response { to, reply_to, response } => {
+                effects.peer_responses.push(PeerResponse { reply_to, result: Ok((to, response)) });
+            }
+        }
+    }
+
+    pub(super) fn on_log(&mut self, report: &LogReport, effects: &mut Effects) {
+        if let Some(why) = &report.failed {
+            effects.halt = Some(HaltReason::LogFailed(why.clone()));
+            return;
+        }
+        self.credit.reported(report);
+
+        self.acknowledged(self.config.identity.node, Input::Persisted { write: report.persisted }, effects);
+        self.cache.evict(self.raft.persisted_index());
+    }
+
+    /// Takes in what a member says about its log, and notes whether that has completed a majority.
+    fn acknowledged(&mut self, by: NodeId, input: Input, effects: &mut Effects) {
+        let commit = self.raft.commit();
+        self.step(input, Carried::Nothing, effects);
+        if self.raft.commit() > commit {
+            self.peers.completed_majority(by);
+        }
+    }
+
+    pub(super) fn on_peer_request(
+        &mut self,
+        envelope: Envelope,
+        reply_to: ReplyTo,
+        request: PeerRequest,
+        effects: &mut Effects,
+    ) {
+        let fits = identity::check_sender(view!(self), &envelope).and_then(|()| request.check(envelope.from));
+        if let Err(refusal) = fits.and_then(|()| identity::check_leader(view!(self), envelope.from, &request))
+        {
+            self.peers.count_refused();
+            if matches!(refusal, Refusal::OtherDirectory { .. }) {
+                mark!(OtherDirectory);
+            }
+            if matches!(refusal, Refusal::Removed { .. }) {
+                mark!(RemovedRefused);
+            }
+            if let Refusal::SecondLeader { term, first, second } = refusal {
+                self.operator_log.second_leader(view!(self), term, first, second);
+            }
+            effects.peer_responses.push(PeerResponse { reply_to, result: Err(refusal) });
+            return;
+        }
+        let from = envelope.from;
+        self.peers.received(&envelope, request.durable_term(), self.pending.now_ms());
+        match request {
+            PeerRequest::Append(mut append) => {
+                let clipped = self.credit.clip(&mut append.entries, &self.raft);
+                if clipped {
+                    mark!(AppendClipped);
+                    if append.prev.index.plus(append.entries.len() as u64) < self.raft.last().index {
+                        mark!(ClippedWhileReplacing);
+                    }
+                }
+                let request = raft::Request::AppendEntries(append.for_core(clipped));
+                let input = Input::Request { from, reply_to, request };
+                self.step(input, Carried::Request(append.entries), effects);
+            }
+            PeerRequest::Vote { vote, .. } => {
+                let request = raft::Request::RequestVote(vote);
+                self.step(Input::Request { from, reply_to, request }, Carried::Nothing, effects);
+            }
+            PeerRequest::TimeoutNow { request, .. } => {
+                let request = raft::Request::TimeoutNow(request);
+                self.step(Input::Request { from, reply_to, request }, Carried::Nothing, effects);
+            }
+            PeerRequest::Install(install) => self.on_install_request(from, reply_to, install, effects),
+        }
+    }
+
+    /// A leader's database file has arrived, or is about to.
+    fn on_install_request(
+        &mut self,
+        from: NodeId,
+        reply_to: ReplyTo,
+        install: InstallRequest,
+        effects: &mut Effects,
+    ) {
+        let InstallRequest { term, file, received, .. } = install;
+        let is_stale = file.last.index <= self.raft.commit() || term < self.raft.term();
+        let membership = match received {
+            Some(membership) => membership,
+            // The core will not install a stale file, so any configuration will do.
+            None if is_stale => self.memberships.latest().clone(),
+            None => {
+                let result = Err(Refusal::FileWanted(file.last.index));
+                effects.peer_responses.push(PeerResponse { reply_to, result });
+                return;
+            }
+        };
+        let configuration = (membership.index, configuration(&membership));
+        let request = raft::InstallSnapshot { term, last: file.last, configuration };
+        let request = raft::Request::InstallSnapshot(request);
+        self.step(Input::Request { from, reply_to, request }, Carried::Install { file, membership }, effects);
+    }
+
+    pub(super) fn on_peer_response(
+        &mut self,
+        envelope: Envelope,
+        response: raft::Response,
+        effects: &mut Effects,
+    ) {
+        let from = envelope.from;
+        let fits =
+            identity::check_sender(view!(self), &envelope).and_then(|()| peer::check_response(&response));
+        let of_transfer = match &response {
+            raft::Response::InstallSnapshot(answer) => Some((answer.term, answer.installed)),
+            raft::Response::AppendEntries(_)
+            | raft::Response::RequestVote(_)
+            | raft::Response::TimeoutNow(_) => None,
+        };
+        if fits.is_err() {
+            self.peers.count_refused();
+            // The transfer ends here: the peer may have been removed. Otherwise, the log would keep the transfer's
+            // entries for ever.
+            if let Some((term, _)) = of_transfer {
+                self.snapshots.transfer_answered(from, term, false);
+                let term = self.raft.term();
+                self.step(Input::SnapshotFailed { to: from, term }, Carried::Nothing, effects);
+            }
+            return;
+        }
+        self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
+        // Before the step, in which the core may ask for the next transfer to this peer.
+        if let Some((term, installed)) = of_transfer {
+            self.snapshots.transfer_answered(from, term, installed);
+        }
+        self.acknowledged(from, Input::Response { from, response }, effects);
+        self.peers.acknowledged(&envelope, &self.raft, self.applier.commit());
+    }
+
+    /// A node introduces itself. It need not be a member here: a later configuration may have added it.
+    pub(super) fn on_handshake(
+        &mut self,
+        from: NodeId,
+        introduction: Introduction,
+        watermark: &DiskWatermark,
+        effects: &mut Effects,
+    ) {
+        if !introduction.is_fit() || !watermark.is_plausible() {
+            self.peers.count_refused();
+            return;
+        }
+        if watermark.proves_stale(&self.raft, self.config.incarnation) {
+            mark!(DirectoryOutdated);
+            let (name, witness) = (self.config.name.clone(), introduction.name);
+            effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
+            return;
+        }
+        self.peers.introduce(from, introduction, &self.memberships);
+    }
+
+    /// A connection with a peer has broken. `input` tells the core which one.
+    pub(super) fn on_disconnected(&mut self, peer: NodeId, input: Input, effects: &mut Effects) {
+        self.peers.disconnected(peer);
+        self.step(input, Carried::Nothing, effects);
+    }
+}

@@ -1,0 +1,156 @@
+//! Which nodes are refused, and what a node does when it was removed.
+
+use lograft_raft::RequestVote;
+use lograft_types::{Entry, EntryId, EntryKind, Membership, Term, level};
+
+use super::*;
+
+const N4: NodeId = NodeId::new(4);
+
+/// The configuration of entry 2, in which n2's directory is pinned.
+fn pinned() -> Membership {
+    let bench = of_three();
+    let mut membership =
+        Membership { index: LogIndex::new(2), ..Membership::first(bench.node.memberships.members()) };
+    membership.members[1].incarnation = 22;
+    membership
+}
+
+fn holding(index: u64, membership: &Membership) -> Entry {
+    let id = EntryId::new(Term::new(1), LogIndex::new(index));
+    Entry { id, kind: EntryKind::Configuration, payload: membership.encode().unwrap().into() }
+}
+
+/// n3 has sent this configuration as entry 2, with this commit index.
+fn with(membership: &Membership, commit: u64) -> Bench {
+    let mut bench = of_three();
+    bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, membership)], commit));
+    bench.persist();
+    bench
+}
+
+fn vote_request(from: NodeId) -> PeerRequest {
+    let last = EntryId::new(Term::new(1), LogIndex::new(9));
+    let vote = RequestVote { term: Term::new(5), last, pre_vote: true, leadership_transfer: false };
+    PeerRequest::Vote { candidate: from, vote }
+}
+
+fn from(from: NodeId, incarnation: u64) -> Envelope {
+    Envelope { cluster: of_three().node.config.identity.cluster, from, to: N1, incarnation }
+}
+
+#[test]
+fn another_directory_under_a_members_name_is_refused_once_its_pin_is_committed() {
+    let mut bench = with(&pinned(), 1);
+    assert_eq!(bench.peer_in(from(N2, 99), vote_request(N2)), None, "the pin may go again");
+    let mut bench = with(&pinned(), 2);
+    let refusal = bench.peer_in(from(N2, 99), vote_request(N2));
+    assert_eq!(refusal, Some(Refusal::OtherDirectory { name: "n2".to_owned() }));
+    assert!(refusal.unwrap().to_string().contains("lograft member replace n2"));
+    assert_eq!(
+        bench.peer_in(from(N2, 0), vote_request(N2)),
+        Some(Refusal::OtherDirectory { name: "n2".to_owned() })
+    );
+    assert_eq!(bench.peer_in(from(N2, 22), vote_request(N2)), None);
+    assert_eq!(bench.peer_in(from(N3, 99), vote_request(N3)), None, "n3 is not pinned");
+    let before = bench.node.status().refused_messages;
+    let response = raft::Response::RequestVote(raft::RequestVoteResponse {
+        term: Term::new(9),
+        granted: false,
+        pre_vote: false,
+    });
+    bench.turn([Event::PeerResponse { envelope: from(N2, 99), response }]);
+    assert_eq!(bench.node.status().refused_messages, before + 1, "responses are checked like requests");
+    assert_eq!(bench.node.raft().term(), Term::new(1));
+}
+
+#[test]
+fn who_means_a_directory_of_another_life_is_not_told_what_this_one_knows() {
+    let members = of_three().node.memberships.members()[..2].to_vec();
+    let bench = with(&Membership { index: LogIndex::new(2), ..Membership::first(&members) }, 2);
+    let meet = |meant| {
+        let watermark = DiskWatermark { incarnation: meant, ..DiskWatermark::default() };
+        bench.node.meet(N3, &Introduction::default(), &watermark).unwrap_err()
+    };
+    let own = bench.node.config.incarnation;
+    for meant in [0, own] {
+        assert!(matches!(meet(meant), Refusal::Removed { .. }), "{meant}");
+    }
+    assert_eq!(meet(own + 1), Refusal::OtherLife { name: "n1".to_owned() });
+    assert_eq!(with(&pinned(), 1).node.watermark_of(N2).incarnation, 0, "the pin may go again");
+    assert_eq!(with(&pinned(), 2).node.watermark_of(N2).incarnation, 22);
+}
+
+#[test]
+fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
+    let members = of_three().node.memberships.members()[..2].to_vec();
+    let mut without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
+    without_n3.members[0].added_index = LogIndex::new(1);
+    let joins_later = |from, added_index| Event::Handshake {
+        from,
+        introduction: Introduction { added_index: LogIndex::new(added_index), ..Introduction::default() },
+        watermark: DiskWatermark::default(),
+    };
+    // n2 is the sender, so that n3 is not the leader.
+    let mut bench = of_three();
+    bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), holding(2, &without_n3)], 1));
+    bench.turn([joins_later(N3, 0)]);
+    assert_eq!(bench.peer(N3, vote_request(N3)), None, "the removal is not committed");
+    bench.peer(N2, append(N2, 1, (1, 2), Vec::new(), 2));
+    let removed = Refusal::Removed { node: N3, index: LogIndex::new(2) };
+    assert_eq!(bench.peer(N3, vote_request(N3)), Some(removed));
+    assert_eq!(bench.peer(N4, vote_request(N4)), None, "nobody has said who n4 is");
+    bench.turn([joins_later(N4, 3)]);
+    assert_eq!(bench.peer(N4, vote_request(N4)), None, "a later entry has added it");
+}
+
+#[test]
+fn a_leader_that_is_removed_is_obeyed_until_another_leads() {
+    let members = of_three().node.memberships.members()[..2].to_vec();
+    let without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
+    let mut bench = of_three();
+    bench.turn([handshake(N3, level::MEMBERSHIP)]);
+    bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n3)], 2));
+    assert_eq!(bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2)), None);
+    bench.peer(N2, append(N2, 2, (1, 2), Vec::new(), 2));
+    assert!(matches!(bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2)), Some(Refusal::Removed { .. })));
+}
+
+#[test]
+fn a_node_that_was_removed_stops_when_it_knows() {
+    let members = of_three().node.memberships.members()[1..].to_vec();
+    let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
+    let mut bench = with(&without_n1, 1);
+    assert_eq!(bench.removed, None, "it may be needed");
+    bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
+    assert_eq!(bench.removed, Some(LogIndex::new(2)));
+
+    let mut bench = of_three();
+    bench.turn([Event::Removed { index: LogIndex::new(7) }]);
+    assert_eq!(bench.removed, Some(LogIndex::new(7)), "a peer knows it");
+
+    let mut bench = of_three();
+    bench.node.config.added_index = LogIndex::new(3);
+    bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n1)], 2));
+    assert_eq!(bench.removed, None, "a later entry has added it, and comes yet");
+}
+
+#[test]
+fn a_node_that_was_removed_turns_away_everything_but_the_writes_that_have_left_it() {
+    let members = of_three().node.memberships.members()[1..].to_vec();
+    let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
+    let mut bench = with(&without_n1, 1);
+    let (write, read) = (bench.ask(set("k", "v")), bench.ask(get("k", Consistency::Linearizable)));
+    let forward = bench.forwards.iter().find(|forward| matches!(forward.request, ForwardRequest::Write(_)));
+    let id = forward.expect("it went to the leader").id;
+    bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
+    assert_eq!(bench.error(read), Some(&RequestError::ShuttingDown), "another node can answer it");
+    assert_eq!(bench.response_to(write), None, "the leader has it");
+    let outcome = lograft_kv::Outcome {
+        revision: lograft_types::Revision::new(2),
+        effect: lograft_kv::Effect::Set { prev: None },
+    };
+    let applied = ForwardResponse::Applied { id: EntryId::new(Term::new(1), LogIndex::new(3)), outcome };
+    bench.turn([Event::ForwardDone { id, result: Ok(applied) }]);
+    assert!(bench.applied(write).is_some());
+}

@@ -1,0 +1,209 @@
+//! Which peers a node reports, so that links to them begin.
+
+use lograft_types::{Member, level};
+
+use super::*;
+
+/// The bound that the documentation promises.
+const MAX_OUTSIDERS: usize = 16;
+
+/// Nodes that are in no configuration here.
+const N4: NodeId = NodeId::new(4);
+const N5: NodeId = NodeId::new(5);
+
+fn says_where(from: NodeId, url: &str) -> Event {
+    let introduction = Introduction {
+        name: format!("n{}", from.get()),
+        peer_urls: vec![url.to_owned()],
+        ..Introduction::default()
+    };
+    Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
+}
+
+/// The heartbeat of a leader.
+fn leads(bench: &mut Bench, leader: NodeId, term: u64) {
+    assert_eq!(bench.peer(leader, append(leader, term, (0, 0), Vec::new(), 0)), None);
+}
+
+/// The ids of the peers, if the node has reported them since the last call.
+fn told(bench: &mut Bench) -> Option<Vec<NodeId>> {
+    bench.peers.take().map(|peers| peers.into_iter().map(|peer| peer.id).collect())
+}
+
+#[test]
+fn the_first_turn_says_who_the_peers_are_and_later_ones_do_not_repeat_it() {
+    let mut bench = of_three();
+    bench.turn([]);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+    bench.ticks(10);
+    bench.turn([handshake(N2, level::INSTALL)]);
+    leads(&mut bench, N2, 1);
+    leads(&mut bench, N3, 2);
+    assert_eq!(told(&mut bench), None, "nothing has changed");
+
+    let mut bench = Bench::of(&[N1]);
+    bench.turn([]);
+    assert_eq!(told(&mut bench), Some(Vec::new()), "a node alone has no peers");
+}
+
+#[test]
+fn what_changes_in_the_members_is_told_once() {
+    let mut bench = of_three();
+    bench.turn([]);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+    let change = |bench: &mut Bench, change: &dyn Fn(&mut Vec<Member>)| {
+        let mut members = bench.node.memberships.members().to_vec();
+        change(&mut members);
+        bench.set_members(&members);
+        bench.ticks(2);
+        let peers = bench.peers.take();
+        bench.ticks(2);
+        assert_eq!(bench.peers, None, "it is told once");
+        peers
+    };
+    let peers = change(&mut bench, &|members| members[2].peer_urls = vec!["http://n3:9".to_owned()]);
+    assert_eq!(peers.unwrap()[1].peer_urls, ["http://n3:9"]);
+    let peers = change(&mut bench, &|members| members[1].name = "two".to_owned());
+    assert_eq!(peers.unwrap()[0].name, "two");
+    let peers = change(&mut bench, &|members| members.retain(|member| member.id != N2));
+    assert_eq!(peers.unwrap().iter().map(|peer| peer.id).collect::<Vec<_>>(), [N3]);
+    assert_eq!(change(&mut bench, &|members| members.reverse()), None, "the order does not matter");
+}
+
+#[test]
+fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
+    let mut bench = of_three();
+    bench.turn([says_where(N4, "http://n4:1"), says_where(N5, "http://n5:1")]);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "nobody has heard that they lead");
+    leads(&mut bench, N4, 1);
+    let peers = bench.peers.take().expect("n4 leads");
+    let n4 = Member { id: N4, name: "n4".to_owned(), peer_urls: vec!["http://n4:1".to_owned()] };
+    assert_eq!((peers.len(), &peers[2]), (3, &n4));
+    assert_eq!(view!(bench.node).name_of(N4), "n4");
+
+    let token = bench.ask(set("a", "1"));
+    assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N4), "what clients ask goes to it");
+    assert_eq!(bench.response_to(token), None);
+    bench.turn([Event::StreamLost { from: N4 }]);
+    bench.ticks(160);
+    assert_eq!(bench.node.raft().leader(), None);
+    assert_eq!(told(&mut bench), None, "n4 may still answer what was forwarded");
+
+    leads(&mut bench, N5, 7);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3, N5]));
+    leads(&mut bench, N2, 8);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+}
+
+#[test]
+fn the_link_to_a_leader_outside_the_configuration_follows_what_it_says() {
+    let mut bench = of_three();
+    bench.turn([handshake(N4, level::INSTALL)]);
+    leads(&mut bench, N4, 1);
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "an older version does not say where it is");
+    for url in ["http://n4:1", "http://n4:2"] {
+        bench.turn([says_where(N4, url)]);
+        assert_eq!(bench.peers.take().map(|peers| peers[2].peer_urls.clone()), Some(vec![url.to_owned()]));
+        bench.turn([says_where(N4, url)]);
+        assert_eq!(told(&mut bench), None, "it says the same again");
+    }
+    // It becomes a member, with other URLs than it announces.
+    let mut members = bench.node.memberships.members().to_vec();
+    members.push(Member { id: N4, name: "n4".to_owned(), peer_urls: Vec::new() });
+    bench.set_members(&members);
+    bench.turn([]);
+    assert_eq!(
+        bench.peers.take().map(|peers| peers[2].peer_urls.clone()),
+        None,
+        "it is looked for where it says"
+    );
+}
+
+#[test]
+fn a_member_is_looked_for_beyond_an_address_that_may_be_wrong() {
+    let mut bench = of_three();
+    let urls_of_n2 = |bench: &mut Bench| bench.peers.take().map(|peers| peers[0].peer_urls.clone());
+    let configure = |bench: &mut Bench, url: &str| {
+        let mut members = bench.node.memberships.members().to_vec();
+        members[1].peer_urls = vec![url.to_owned()];
+        bench.set_members(&members);
+        bench.turn([]);
+    };
+    bench.turn([says_where(N2, "http://n2:1")]);
+    bench.peers = None;
+    configure(&mut bench, "http://mistyped:1");
+    assert_eq!(urls_of_n2(&mut bench).unwrap(), ["http://mistyped:1", "http://n2:1"]);
+    configure(&mut bench, "https://n2:1");
+    assert_eq!(urls_of_n2(&mut bench).unwrap(), ["https://n2:1"], "never without TLS again");
+    bench.turn([says_where(N2, "https://n2:2")]);
+    assert_eq!(urls_of_n2(&mut bench).unwrap(), ["https://n2:1", "https://n2:2"]);
+}
+
+#[test]
+fn the_introductions_of_outsiders_are_bounded_and_the_leaders_stays() {
+    let mut bench = of_three();
+    bench.turn([says_where(N2, "http://n2:1"), says_where(N4, "http://n4:1")]);
+    leads(&mut bench, N4, 1);
+    let outsider = |number: u64| NodeId::new(1000 - number);
+    for number in 0..200 {
+        bench.turn([says_where(outsider(number), "http://somewhere:1")]);
+        bench.turn([says_where(outsider(0), "http://again:1")]);
+    }
+    let known = |bench: &Bench, id| bench.node.peers.introduction(id).is_some();
+    assert!(known(&bench, N2) && known(&bench, N4), "the members and the leader are no part of the bound");
+    let outsiders: Vec<_> = (0..200).filter(|number| known(&bench, outsider(*number))).collect();
+    let newest: Vec<_> = [0].into_iter().chain(200 - MAX_OUTSIDERS as u64 + 1..200).collect();
+    assert_eq!(outsiders, newest, "those that spoke last are kept");
+
+    // Members that are removed are outsiders from then on.
+    let members = bench.node.memberships.members()[..1].to_vec();
+    bench.set_members(&members);
+    bench.turn([]);
+    assert!(!known(&bench, N2), "it spoke first");
+    assert_eq!(bench.node.status().members.len(), 1);
+}
+
+#[test]
+fn an_introduction_that_is_too_large_or_odd_is_refused_and_counted() {
+    let mut bench = of_three();
+    let refused = |bench: &Bench| bench.node.status().refused_messages;
+    for (at, url) in ["u".repeat(MAX_INTRODUCTION_BYTES), "http://\u{1b}[2J:1".to_owned()].iter().enumerate()
+    {
+        bench.turn([says_where(N2, url)]);
+        assert_eq!(refused(&bench), at as u64 + 1);
+        assert_eq!(bench.node.peers.introduction(N2), None);
+    }
+    let introduction =
+        Introduction { client_urls: vec![String::new(); MAX_INTRODUCTION_BYTES], ..Introduction::default() };
+    bench.turn([Event::Handshake { from: N2, introduction, watermark: DiskWatermark::default() }]);
+    assert_eq!(refused(&bench), 3);
+    bench.turn([says_where(N2, &"u".repeat(MAX_INTRODUCTION_BYTES / 2))]);
+    assert_eq!(refused(&bench), 3);
+}
+
+#[test]
+fn the_status_has_the_client_urls_of_members_only() {
+    let mut bench = of_three();
+    for from in [N2, N4] {
+        let introduction =
+            Introduction { client_urls: vec![format!("http://{from}")], ..Introduction::default() };
+        bench.turn([Event::Handshake { from, introduction, watermark: DiskWatermark::default() }]);
+    }
+    let members = bench.node.status().members;
+    let urls: Vec<_> = members.iter().map(|member| (member.id, member.client_urls.clone())).collect();
+    assert_eq!(urls, [(N1, vec![]), (N2, vec![format!("http://{N2}")]), (N3, vec![])]);
+}
+
+#[test]
+fn a_node_with_certificates_also_looks_for_peers_that_speak_tls_meanwhile() {
+    for (has_peer_tls, wanted) in [(true, &["http://n2:1", "https://n2:1"][..]), (false, &["http://n2:1"])] {
+        let mut bench = of_three();
+        bench.node.config.has_peer_tls = has_peer_tls;
+        let mut members = bench.node.memberships.members().to_vec();
+        members[1].peer_urls = vec!["http://n2:1".to_owned()];
+        bench.set_members(&members);
+        bench.ticks(2);
+        let peers = bench.peers.take().expect("they have changed");
+        assert_eq!(peers[0].peer_urls, wanted);
+    }
+}

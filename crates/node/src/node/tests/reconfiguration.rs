@@ -1,0 +1,627 @@
+//! How the members change, and how such requests are answered.
+
+use bytes::Bytes;
+use lograft_kv::{AccessChange, Command, Signer};
+use lograft_types::{Entry, EntryId, EntryKind, LeaseId, MemberChange, Membership, Term, level};
+
+use super::*;
+use crate::memberships::{Memberships, decode};
+
+/// The least distance between the revision of a backup and that of the restored cluster.
+const REVISION_GAP: u64 = 1 << 40;
+
+mod levels;
+
+/// n1 of three leads, the others have everything, and all have said that they understand configurations.
+fn leading() -> Bench {
+    let mut bench = of_three();
+    bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
+    bench.elect();
+    bench.acknowledge(N3);
+    everybody_has_it(&mut bench);
+    bench
+}
+
+/// The log is flushed everywhere, and the voters acknowledge it.
+fn everybody_has_it(bench: &mut Bench) {
+    bench.persist();
+    bench.ticks(6);
+    let voters = bench.node.memberships.latest().voters.clone();
+    for id in voters.into_iter().filter(|id| *id != N1) {
+        bench.acknowledge_everything(id);
+    }
+    bench.persist();
+}
+
+fn change(changes: Vec<MemberChange>) -> ClientRequest {
+    ClientRequest::ChangeMembers(changes)
+}
+
+fn add(name: &str, url: &str) -> MemberChange {
+    MemberChange::Add { name: name.to_owned(), peer_urls: vec![url.to_owned()], no_auto_promote: false }
+}
+
+fn promote(member: &str) -> MemberChange {
+    MemberChange::Promote { member: member.to_owned() }
+}
+
+fn remove(member: &str) -> MemberChange {
+    MemberChange::Remove { member: member.to_owned() }
+}
+
+fn update(member: &str, url: &str) -> MemberChange {
+    MemberChange::Update { member: member.to_owned(), peer_urls: vec![url.to_owned()] }
+}
+
+/// The configurations that n1 has appended.
+fn appended(bench: &Bench) -> Vec<Membership> {
+    let entries = bench.writes.iter().flat_map(|write| &write.entries);
+    entries.filter(|entry| entry.kind == EntryKind::Configuration).map(decode).collect()
+}
+
+fn why_not(bench: &Bench, token: ClientToken) -> &str {
+    match bench.error(token) {
+        Some(RequestError::NotChanged(why)) => why,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn changed(bench: &Bench, token: ClientToken) -> Option<Membership> {
+    match bench.response_to(token)? {
+        Ok(ClientResponse { body: ResponseBody::Members(membership), .. }) => Some(membership.clone()),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The names of some of the members.
+fn names(membership: &Membership, ids: &[NodeId]) -> Vec<String> {
+    ids.iter().map(|id| membership.member(*id).expect("a member").name.clone()).collect()
+}
+
+#[test]
+fn a_new_leader_hears_from_all_members_before_it_says_that_no_majority_could_commit_a_change() {
+    let led_with_n2 = || {
+        let mut bench = of_three();
+        bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
+        bench.elect();
+        bench.persist();
+        bench.acknowledge_everything(N2);
+        bench
+    };
+    let mut bench = led_with_n2();
+    let removed = bench.ask(change(vec![remove("n2")]));
+    assert_eq!((bench.response_to(removed), appended(&bench).len()), (None, 1), "n3 may answer yet");
+    bench.acknowledge_everything(N3);
+    assert!(appended(&bench).last().is_some_and(Membership::is_joint), "n1 and n3 are a majority");
+
+    let mut bench = led_with_n2();
+    let removed = bench.ask(change(vec![remove("n2")]));
+    for _ in 0..12 {
+        bench.ticks(10);
+        bench.acknowledge_heartbeat(N2);
+    }
+    assert!(why_not(&bench, removed).starts_with("no majority could commit it; down or too far behind: n3"));
+}
+
+#[test]
+fn nobody_is_told_that_a_change_was_not_made_while_it_may_be() {
+    let unknown = |error: Option<&RequestError>| match error {
+        Some(RequestError::UnknownOutcome { reason }) => reason.clone(),
+        other => panic!("{other:?}"),
+    };
+    let mut bench = leading();
+    let late = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.ticks(600);
+    let reason = unknown(bench.error(late));
+    assert!(reason.ends_with("`lograft member list` shows the members"), "{reason}");
+
+    let mut bench = leading();
+    let begun = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.client_responses = bench.node.shut_down().client_responses;
+    assert_eq!(unknown(bench.error(begun)), "the node is shutting down");
+}
+
+#[test]
+fn a_member_comes_gets_a_vote_and_goes_again() {
+    let mut bench = leading();
+    let added = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    assert_eq!(appended(&bench).len(), 3, "the joint configuration is committed, so the final one follows");
+    assert_eq!(changed(&bench, added), None, "the final one is not committed");
+    everybody_has_it(&mut bench);
+    let membership = changed(&bench, added).expect("the final configuration is applied");
+    let [id] = membership.learners[..] else { panic!("{membership:?}") };
+    let member = membership.member(id).expect("the new member");
+    assert_eq!((&*member.name, member.incarnation), ("n4", 0));
+    assert_eq!(member.added_index.next(), membership.index, "the joint configuration came before");
+    assert_eq!(names(&membership, &membership.voters), ["n1", "n2", "n3"]);
+
+    let promoted = bench.ask(change(vec![promote("n4")]));
+    assert!(why_not(&bench, promoted).starts_with("n4 is too far behind to vote (0 of "));
+    bench.ticks(6);
+    bench.acknowledge_everything(id);
+    let promoted = bench.ask(change(vec![promote("n4")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let membership = changed(&bench, promoted).expect("it has caught up");
+    assert_eq!((membership.voters.len(), membership.learners.len()), (4, 0));
+
+    let removed = bench.ask(change(vec![remove(&id.to_string())]));
+    let joint = appended(&bench).pop().expect("the joint configuration");
+    assert!(joint.outgoing.contains(&id) && joint.member(id).is_some(), "it still counts");
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let membership = changed(&bench, removed).expect("by its id");
+    assert_eq!((&membership.voters[..], membership.member(id)), (&[N1, N2, N3][..], None));
+    assert_eq!(bench.node.status().members.len(), 3);
+    assert_eq!(bench.node.unfinished(), None);
+}
+
+#[test]
+fn a_dead_member_is_replaced_in_one_change() {
+    let mut bench = leading();
+    for _ in 0..3 {
+        bench.ticks(60);
+        bench.acknowledge_heartbeat(N2);
+    }
+    let token = bench.ask(change(vec![remove("n3"), add("n3", "http://n3:2")]));
+    let joint = appended(&bench).pop().expect("the joint configuration");
+    assert_eq!(names(&joint, &joint.voters), ["n1", "n2"]);
+    assert_eq!(names(&joint, &joint.learners), ["n3"]);
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    bench.persist();
+    let membership = changed(&bench, token).expect("n1 and n2 are enough");
+    assert_eq!(membership.members.len(), 3);
+    assert_eq!(
+        membership.find("n3").map(|member| &member.peer_urls[..]),
+        Some(&["http://n3:2".to_owned()][..])
+    );
+    assert_ne!(membership.find("n3").map(|member| member.id), Some(N3), "ids are never used again");
+}
+
+#[test]
+fn an_addition_that_is_asked_for_again_changes_nothing() {
+    let mut bench = leading();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let before = appended(&bench);
+    for same in [add("n4", "http://n4:1"), update("n4", "http://n4:1")] {
+        let again = bench.ask(change(vec![same]));
+        assert_eq!(bench.response_to(again), None, "perhaps another node leads by now");
+        bench.acknowledge_heartbeat(N2);
+        assert_eq!(changed(&bench, again), before.last().cloned());
+    }
+    assert_eq!(appended(&bench), before);
+}
+
+#[test]
+fn an_update_moves_a_member() {
+    let mut bench = leading();
+    bench.turn([]);
+    bench.peers = None;
+    let token = bench.ask(change(vec![update("n2", "http://elsewhere:1")]));
+    let linked = bench.peers.take().expect("the links follow at once");
+    assert_eq!(linked[0].peer_urls, ["http://elsewhere:1"]);
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let membership = changed(&bench, token).expect("it is applied");
+    assert_eq!(membership.find("n2").map(|member| member.id), Some(N2));
+}
+
+#[test]
+fn an_address_without_tls_is_refused_once_a_member_has_one_with_it() {
+    let mut bench = leading();
+    bench.node.config.has_peer_tls = true;
+    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    assert!(changed(&bench, token).is_some(), "TLS can be turned on, one member after another");
+    for plain in [update("n3", "http://n3:1"), add("n4", "http://n4:1")] {
+        let refused = bench.ask(change(vec![plain]));
+        bench.acknowledge_heartbeat(N2);
+        let error = bench.error(refused).expect("a refusal").to_string();
+        assert!(error.contains("has no TLS, and n2 is at https://n2:1"), "{error}");
+    }
+}
+
+#[test]
+fn what_cannot_be_changed_is_said_with_what_would_help() {
+    let mut bench = leading();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    bench.ticks(6);
+    let appended_before = appended(&bench);
+    let cases = [
+        (vec![], "no change was asked for"),
+        (vec![remove("n9")], "n9 is no member: the members are n1, n2, n3, n4"),
+        (vec![promote("77")], "77 is no member: the members are n1, n2, n3, n4"),
+        (
+            vec![add("n2", "http://x:1")],
+            "n2 is a member already, at : choose another name, or move it with an update",
+        ),
+        (vec![add("n5", "http://n4:1")], "n4 is at http://n4:1 already"),
+        (
+            vec![MemberChange::Add { name: "n5".to_owned(), peer_urls: Vec::new(), no_auto_promote: false }],
+            "n5 needs a URL",
+        ),
+        (vec![add("", "http://n5:1")], "is empty, long or odd"),
+        (vec![add("n5", &"x".repeat(600))], "is empty, long or odd"),
+        (vec![update("n2", "http://n4:1")], "n4 is at http://n4:1 already"),
+        (vec![update("n2", "http://a:1"), remove("n3")], "an update stands alone"),
+        (vec![remove("n1"), remove("n2"), remove("n3")], "the last voter cannot go"),
+        (vec![promote("n4")], "n4 is too far behind to vote"),
+        ((5..100).map(|n| add(&format!("n{n}"), &format!("http://n{n}:1"))).collect(), "at most 64 members"),
+    ];
+    for (changes, said) in cases {
+        let token = bench.ask(change(changes.clone()));
+        assert!(why_not(&bench, token).contains(said), "{changes:?}: {}", why_not(&bench, token));
+    }
+    assert_eq!(appended(&bench), appended_before);
+}
+
+#[test]
+fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
+    let mut bench = leading();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let pin = |incarnation, feature_level| {
+        change(vec![MemberChange::Pin { name: "n4".to_owned(), incarnation, feature_level }])
+    };
+    let old = bench.ask(pin(44, level::CURRENT - 1));
+    assert!(why_not(&bench, old).ends_with("start it with a newer one"));
+    let first = bench.ask(pin(44, level::CURRENT));
+    let again = bench.ask(pin(44, level::CURRENT));
+    assert!(why_not(&bench, again).starts_with("another change"), "it is told only once it is committed");
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    let membership = changed(&bench, first).expect("it is committed");
+    assert_eq!(membership.find("n4").map(|member| member.incarnation), Some(44));
+    let again = bench.ask(pin(44, level::CURRENT));
+    bench.acknowledge_heartbeat(N2);
+    assert_eq!(changed(&bench, again), Some(membership));
+    let other = bench.ask(pin(45, level::CURRENT));
+    assert!(why_not(&bench, other).contains("another data directory"));
+    let unknown = bench.ask(change(vec![MemberChange::Pin {
+        name: "n7".to_owned(),
+        incarnation: 1,
+        feature_level: level::CURRENT,
+    }]));
+    assert!(why_not(&bench, unknown).starts_with("n7 is no member"));
+}
+
+#[test]
+fn members_that_have_caught_up_get_their_votes_together() {
+    let mut bench = leading();
+    let manual = MemberChange::Add {
+        name: "n6".to_owned(),
+        peer_urls: vec!["http://n6:1".to_owned()],
+        no_auto_promote: true,
+    };
+    let settle = |bench: &mut Bench| (0..2).for_each(|_| everybody_has_it(bench));
+    bench.ask(change(vec![add("n4", "http://n4:1"), add("n5", "http://n5:1"), manual]));
+    settle(&mut bench);
+    for name in ["n4", "n5", "n6"] {
+        bench.ask(change(vec![MemberChange::Pin {
+            name: name.to_owned(),
+            incarnation: 7,
+            feature_level: level::CURRENT,
+        }]));
+        settle(&mut bench);
+    }
+    let learners = bench.node.memberships.latest().learners.clone();
+    let pass = |bench: &mut Bench, ticks: u32, answering: &[NodeId]| {
+        for _ in 0..ticks / 10 {
+            bench.ticks(10);
+            for &id in [N2, N3].iter().chain(answering) {
+                bench.acknowledge_everything(id);
+            }
+        }
+    };
+    pass(&mut bench, 300, &[]);
+    let configurations = appended(&bench).len();
+    assert_eq!(bench.node.memberships.latest().voters.len(), 3, "the new ones have nothing");
+    learners.iter().for_each(|id| bench.conflict(*id, EntryId::ORIGIN));
+    pass(&mut bench, 190, &learners);
+    assert_eq!(appended(&bench).len(), configurations, "not at once");
+    pass(&mut bench, 40, &learners);
+    let joint = appended(&bench).pop().expect("a joint configuration");
+    assert_eq!((joint.voters.len(), names(&joint, &joint.learners)), (5, vec!["n6".to_owned()]));
+}
+
+#[test]
+fn no_vote_is_added_by_itself_while_it_could_cost_the_majority() {
+    let mut bench = leading();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    (0..2).for_each(|_| everybody_has_it(&mut bench));
+    let pin = MemberChange::Pin { name: "n4".to_owned(), incarnation: 7, feature_level: level::CURRENT };
+    bench.ask(change(vec![pin]));
+    (0..2).for_each(|_| everybody_has_it(&mut bench));
+    let n4 = bench.node.memberships.latest().learners[0];
+    bench.conflict(n4, EntryId::ORIGIN);
+    let pass = |bench: &mut Bench, answering: &[NodeId]| {
+        for _ in 0..40 {
+            bench.ticks(10);
+            answering.iter().for_each(|&id| bench.acknowledge_everything(id));
+        }
+    };
+    let waits_for = |bench: &Bench| {
+        let status = bench.node.status();
+        status.members.into_iter().find(|member| member.name == "n4").and_then(|member| member.waits_for)
+    };
+    // Two of three answer. With a fourth voter, they would be no majority.
+    pass(&mut bench, &[N2, n4]);
+    assert_eq!(bench.node.memberships.latest().voters.len(), 3);
+    assert!(waits_for(&bench).unwrap().starts_with("n3, which is down"));
+    pass(&mut bench, &[N2, N3, n4]);
+    assert_eq!(bench.node.memberships.latest().voters.len(), 4);
+    assert_eq!(waits_for(&bench), None);
+}
+
+#[test]
+fn a_leader_that_goes_hands_over_to_a_member_that_stays() {
+    let mut bench = leading();
+    // Of two equally good successors, the one with the lower id would be taken.
+    let (goes, stays) = if N2 < N3 { ("n2", N3) } else { ("n3", N2) };
+    [N2, N3].iter().for_each(|&id| bench.acknowledge_everything(id));
+    bench.ask(change(vec![remove("n1"), remove(goes)]));
+    assert_eq!(bench.node.raft().handing_over_to(), Some(stays));
+}
+
+#[test]
+fn one_change_at_a_time() {
+    let mut bench = leading();
+    let first = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    let second = bench.ask(change(vec![add("n5", "http://n5:1")]));
+    assert!(why_not(&bench, second).starts_with("another change has not ended yet"));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    assert!(changed(&bench, first).is_some());
+}
+
+#[test]
+fn a_change_that_nobody_could_commit_is_refused() {
+    let mut bench = leading();
+    bench.ticks(90);
+    bench.acknowledge_heartbeat(N2);
+    bench.ticks(90);
+    bench.acknowledge_heartbeat(N2);
+    let token = bench.ask(change(vec![remove("n2")]));
+    let why = why_not(&bench, token);
+    assert_eq!(
+        why,
+        "no majority could commit it; down or too far behind: n3: start them, or remove them first"
+    );
+}
+
+#[test]
+fn a_leader_that_is_to_go_hands_over_first_and_the_request_goes_on() {
+    let mut bench = leading();
+    bench.messages.clear();
+    let token = bench.ask(change(vec![remove("n1")]));
+    assert!(bench.node.is_handing_over());
+    assert_eq!(bench.response_to(token), None);
+    let (term, last) = (bench.node.raft().term().next().get(), bench.node.raft().last());
+    let before = appended(&bench).len();
+    bench.peer(N2, append(N2, term, (last.term.get(), last.index.get()), Vec::new(), 0));
+    bench.ticks(2);
+    let [Forward { to: N2, request: ForwardRequest::Change(changes), id, .. }] = &bench.forwards[..] else {
+        panic!("{:?}", bench.forwards)
+    };
+    assert_eq!((&changes[..], appended(&bench).len()), (&[remove("n1")][..], before));
+    let membership = Membership { index: LogIndex::new(9), ..bench.node.memberships.latest().clone() };
+    let response = ForwardResponse::Changed(membership.clone());
+    bench.turn([Event::ForwardDone { id: *id, result: Ok(response) }]);
+    assert_eq!(changed(&bench, token), Some(membership));
+}
+
+#[test]
+fn a_change_whose_leader_is_lost_may_be_replaced_or_go_on() {
+    let mut bench = leading();
+    let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    let at = appended(&bench).pop().expect("the joint configuration").index.get();
+    bench.persist();
+    let term = bench.node.raft().term().get();
+    let other = Entry {
+        id: EntryId::new(Term::new(term + 1), LogIndex::new(at)),
+        kind: EntryKind::NoOp,
+        payload: bytes::Bytes::new(),
+    };
+    bench.peer(N2, append(N2, term + 1, (term, at - 1), vec![other], at));
+    assert_eq!(bench.error(token), Some(&RequestError::Replaced));
+    assert_eq!(bench.node.status().members.len(), 3, "the configuration went with its entry");
+    assert_eq!(bench.node.unfinished(), None);
+
+    // Another leader may also complete a change that this one has begun.
+    let mut bench = leading();
+    let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    let joint = appended(&bench).pop().expect("the joint configuration");
+    bench.persist();
+    let (term, at) = (bench.node.raft().term().get(), joint.index.get());
+    let index = joint.index.next();
+    let ended = Membership { index, outgoing: Vec::new(), ..joint };
+    let last = Entry {
+        id: EntryId::new(Term::new(term + 1), index),
+        kind: EntryKind::Configuration,
+        payload: ended.encode().unwrap().into(),
+    };
+    bench.peer(N2, append(N2, term + 1, (term, at), vec![last], at));
+    assert_eq!(bench.response_to(token), None, "only the joint one is committed");
+    bench.peer(N2, append(N2, term + 1, (term + 1, at + 1), Vec::new(), at + 1));
+    bench.ticks(1);
+    assert_eq!(changed(&bench, token), Some(ended));
+}
+
+#[test]
+fn a_full_disk_leaves_no_change_half_made() {
+    let mut bench = alone();
+    bench.room(0, true);
+    let refused = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    assert!(
+        matches!(bench.error(refused), Some(RequestError::DiskFull { .. })),
+        "{:?}",
+        bench.error(refused)
+    );
+    bench.room(PLENTY, false);
+    let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.room(0, true);
+    bench.persist();
+    bench.persist();
+    assert!(changed(&bench, token).is_some(), "the final configuration comes out of the reserve");
+}
+
+#[test]
+fn pitfall_37_a_database_file_has_the_configuration_of_its_own_index() {
+    let mut bench = leading();
+    let before = bench.node.memberships.latest().clone();
+    bench.ask(set("k", "v"));
+    everybody_has_it(&mut bench);
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.ask(ClientRequest::Snapshot);
+    assert_eq!(bench.written().header.configuration, before, "the later one is not applied");
+}
+
+#[test]
+fn an_installed_file_brings_its_configuration_while_a_change_waits() {
+    let mut bench = leading();
+    let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    let joint = appended(&bench).pop().expect("the joint configuration");
+    bench.persist();
+    let (term, at) = (bench.node.raft().term().get(), joint.index.get());
+    bench.peer(N2, append(N2, term + 1, (term, at), Vec::new(), at));
+    let ended = Membership { index: joint.index.next(), outgoing: Vec::new(), ..joint };
+    let last = EntryId::new(Term::new(term + 1), LogIndex::new(at + 5));
+    let file = InstallRequest {
+        term: Term::new(term + 1),
+        leader: N2,
+        file: info(last),
+        received: Some(ended.clone()),
+    };
+    bench.peer(N2, PeerRequest::Install(file));
+    bench.ticks(1);
+    assert_eq!(bench.response_to(token), None, "its map is not there yet");
+    assert_eq!(*bench.node.memberships.latest(), ended);
+    let store = Store::assemble(Vec::new(), last.index, lograft_types::Revision::new(1)).unwrap();
+    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
+    bench.ticks(1);
+    assert_eq!(changed(&bench, token), Some(ended));
+}
+
+#[test]
+fn configurations_that_do_not_hold_are_refused_and_counted() {
+    let mut bench = of_three();
+    let membership = Membership::first(bench.node.memberships.members());
+    let with = |payload: Vec<u8>| {
+        let id = EntryId::new(Term::new(1), LogIndex::new(1));
+        append(N2, 1, (0, 0), vec![Entry { id, kind: EntryKind::Configuration, payload: payload.into() }], 0)
+    };
+    let good = Membership { index: LogIndex::new(1), ..membership.clone() };
+    for payload in [membership.encode().unwrap(), b"{}".to_vec(), Vec::new(), vec![b' '; 40 << 10]] {
+        assert!(matches!(bench.peer(N2, with(payload)), Some(Refusal::Malformed(_))));
+    }
+    assert_eq!((bench.node.status().refused_messages, bench.writes.len()), (4, 0));
+    assert_eq!(bench.peer(N2, with(good.encode().unwrap())), None);
+    assert_eq!(*bench.node.memberships.latest(), good);
+}
+
+#[test]
+fn the_members_are_told_as_of_what_is_committed() {
+    let mut bench = leading();
+    let before = bench.node.memberships.latest().clone();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    let token = bench.ask(ClientRequest::Members);
+    assert_eq!(changed(&bench, token), Some(before));
+
+    let mut bench = of_three();
+    let token = bench.ask(ClientRequest::Members);
+    assert_eq!(changed(&bench, token).map(|membership| membership.index), Some(LogIndex::ZERO));
+    let first = Membership { index: LogIndex::new(1), ..Membership::first(bench.node.memberships.members()) };
+    let id = EntryId::new(Term::new(1), LogIndex::new(1));
+    let entry = Entry { id, kind: EntryKind::Configuration, payload: first.encode().unwrap().into() };
+    bench.peer(N2, append(N2, 1, (0, 0), vec![entry], 0));
+    let told = |bench: &mut Bench, request| {
+        let token = bench.ask(request);
+        changed(bench, token).map(|membership| membership.index.get())
+    };
+    assert_eq!(told(&mut bench, ClientRequest::Members), Some(0));
+    assert_eq!(told(&mut bench, ClientRequest::NewestMembers), Some(1));
+}
+
+#[test]
+fn a_start_finds_the_configurations_of_its_log() {
+    let mut bench = leading();
+    bench.ask(change(vec![add("n4", "http://n4:1")]));
+    bench.persist();
+    let entries: Vec<Entry> = bench.writes.iter().flat_map(|write| write.entries.clone()).collect();
+    let recovered = Recovered { replay: entries.clone(), ..recovered(2, &entries) };
+    let again = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
+    assert_eq!(again.node.memberships.latest(), bench.node.memberships.latest());
+    assert_eq!(again.node.raft().configuration(), bench.node.raft().configuration());
+    assert!(again.node.raft().configuration().is_joint(), "appended, not committed");
+}
+
+#[test]
+fn a_restored_cluster_raises_its_revision_before_anybody_writes() {
+    let mut bench = Bench::of(&[N1]);
+    bench.node.config.is_restored = true;
+    let first = bench.ask(set("k", "v"));
+    bench.ticks(160);
+    (0..4).for_each(|_| bench.persist());
+    let revision = bench.applied(first).expect("it was written");
+    assert!(revision.get() > REVISION_GAP, "{revision:?}");
+    let second = bench.ask(set("k", "w"));
+    bench.persist();
+    assert_eq!(bench.applied(second), Some(revision.next()), "only once");
+}
+
+#[test]
+fn a_restored_cluster_raises_its_revision_on_full_disks_too() {
+    let mut bench = Bench::of(&[N1]);
+    bench.node.config.is_restored = true;
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
+    for _ in 0..100 {
+        bench.ticks(10);
+        bench.persist();
+    }
+    assert!(bench.node.memberships.latest().index > LogIndex::ZERO, "the cluster has begun");
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 << 40 }]);
+    let first = bench.ask(set("k", "v"));
+    bench.persist();
+    let revision = bench.applied(first).expect("there is space again");
+    assert!(revision.get() > REVISION_GAP, "{revision:?}");
+}
+
+#[test]
+fn an_address_that_needs_tls_is_refused_where_members_have_none() {
+    let mut bench = leading();
+    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
+    let error = bench.error(token).expect("an error").to_string();
+    assert!(error.contains("https://n2:1 needs TLS") && error.contains("--peer-cert-file"), "{error}");
+}
+
+#[test]
+fn the_first_address_that_needs_tls_waits_until_all_members_have_said_that_they_have_certificates() {
+    let mut bench = leading();
+    bench.node.config.has_peer_tls = true;
+    let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
+    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
+    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
+    let error = bench.error(token).expect("an error").to_string();
+    assert!(error.contains("n3 has not said yet that it has certificates"), "{error}");
+    bench.turn([handshake(N3, level::CURRENT)]);
+    let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
+    everybody_has_it(&mut bench);
+    everybody_has_it(&mut bench);
+    assert!(changed(&bench, token).is_some());
+    // Whoever uses one may move.
+    let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
+    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
+    let token = bench.ask(change(vec![update("n2", "https://n2:9")]));
+    assert_eq!(bench.error(token), None);
+}

@@ -1,0 +1,509 @@
+//! When files are written, and what a compaction keeps.
+
+use bytes::Bytes;
+use lograft_storage::record_size_bytes;
+use lograft_types::{Entry, EntryId, EntryKind, Member, Term, level};
+
+use super::*;
+use crate::snapshots::turn_among_replicas;
+
+mod space;
+mod transfers;
+
+/// Limits that allow a file after this many entries, however small they are.
+fn every(snapshot_count: u64) -> Limits {
+    Limits { snapshot_count, min_snapshot_bytes: 1, ..Limits::default() }
+}
+
+/// What a Set of a key of one byte adds to the log.
+fn record(value: &str) -> u64 {
+    record_size_bytes(payload("k", value).len())
+}
+
+fn ordered(bench: &Bench) -> Option<u64> {
+    bench.snapshot.as_ref().map(|order| order.header.last.index.get())
+}
+
+/// The lines of the file that was ordered.
+fn lines(order: &SnapshotOrder) -> String {
+    let (mut lines, mut order) = (Vec::new(), order.lines.clone());
+    while order.next(&mut lines) > 0 {}
+    String::from_utf8(lines).expect("text")
+}
+
+/// The bytes that a node alone has in its log at first: the entry of its own term, and the first configuration.
+fn at_first() -> u64 {
+    let configuration = alone().node.memberships.latest().encode().unwrap();
+    record_size_bytes(0) + record_size_bytes(configuration.len())
+}
+
+/// A Set that is committed and applied at once, because the node is alone.
+fn write(bench: &mut Bench, value: &str) {
+    bench.ask(set("k", value));
+    bench.persist();
+}
+
+#[test]
+fn pitfall_37_a_node_that_was_added_writes_no_file_with_the_members_that_it_was_told() {
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(1));
+    bench.node.config.added_index = LogIndex::new(9);
+    let token = bench.ask(ClientRequest::Snapshot);
+    bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), nth(2)], 2));
+    bench.persist();
+    let waiting = bench.ask(ClientRequest::Snapshot);
+    bench.ticks(100);
+    assert!(matches!(bench.error(token), Some(RequestError::NothingApplied)));
+    assert_eq!((ordered(&bench), bench.response_to(waiting)), (None, None));
+    let membership =
+        Membership { index: LogIndex::new(3), ..Membership::first(bench.node.memberships.members()) };
+    let id = EntryId::new(Term::new(1), LogIndex::new(3));
+    let payload = membership.encode().unwrap().into();
+    bench.peer(N2, append(N2, 1, (1, 2), vec![Entry { id, kind: EntryKind::Configuration, payload }], 3));
+    bench.persist();
+    bench.ticks(100);
+    assert_eq!(bench.snapshot.as_ref().expect("an order").header.configuration, membership);
+}
+
+/// A second passes for a leader to whom n2 responds.
+fn second(bench: &mut Bench) {
+    for _ in 0..2 {
+        bench.ticks(50);
+        bench.acknowledge_heartbeat(N2);
+    }
+}
+
+/// A leader writes a file of everything that n2 has.
+fn write_file(bench: &mut Bench) {
+    bench.ask(set("k", "v"));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    bench.ask(ClientRequest::Snapshot);
+    bench.written();
+}
+
+fn first_index(bench: &Bench) -> u64 {
+    bench.node.raft().first_index().get()
+}
+
+#[test]
+fn a_file_is_due_after_so_many_entries_and_so_many_bytes() {
+    let mut bench = alone_within(every(4));
+    write(&mut bench, "v");
+    assert_eq!(ordered(&bench), None, "entries 1 to 3");
+    write(&mut bench, "v");
+    assert_eq!(ordered(&bench), Some(4));
+
+    let min_snapshot_bytes = at_first() + 5 * record("v");
+    let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(4) });
+    (0..4).for_each(|_| write(&mut bench, "v"));
+    assert_eq!(ordered(&bench), None, "enough entries, but not enough bytes");
+    write(&mut bench, "v");
+    assert_eq!(ordered(&bench), Some(7));
+}
+
+#[test]
+fn a_file_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
+    let mut bench = alone_within(every(1));
+    bench.ask(set("large", &"x".repeat(10_000)));
+    bench.persist();
+    while bench.snapshot.is_some() {
+        bench.written();
+    }
+    let state_bytes = bench.node.store().size_bytes();
+    assert!(state_bytes > 10_000);
+    let mut grown = 0;
+    while grown + record("v") < state_bytes / 4 {
+        write(&mut bench, "v");
+        grown += record("v");
+        assert_eq!(ordered(&bench), None, "{grown} of {state_bytes} bytes");
+    }
+    write(&mut bench, "v");
+    assert!(bench.snapshot.is_some(), "a quarter of {state_bytes} bytes");
+}
+
+#[test]
+fn a_file_is_due_by_the_growth_of_the_log_alone() {
+    let max_log_growth_bytes = at_first() + 3 * record("v");
+    let mut bench = alone_within(Limits { max_log_growth_bytes, ..every(1_000_000) });
+    (0..2).for_each(|_| write(&mut bench, "v"));
+    assert_eq!(ordered(&bench), None);
+    write(&mut bench, "v");
+    assert_eq!(ordered(&bench), Some(5));
+}
+
+#[test]
+fn low_space_brings_a_file_forward_even_if_nothing_more_is_written() {
+    let min_snapshot_bytes = 4 * (at_first() + 2 * record("v"));
+    let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(1_000_000) });
+    write(&mut bench, "v");
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 3 << 20 }]);
+    assert_eq!(ordered(&bench), None, "a file would let go of too little");
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 << 40 }]);
+    write(&mut bench, "v");
+    assert_eq!(ordered(&bench), None, "there is space");
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 << 20 }]);
+    let refused = bench.ask(set("k", "v"));
+    assert!(matches!(bench.error(refused), Some(RequestError::DiskFull { .. })));
+    assert_eq!(ordered(&bench), Some(4), "writes are refused: without the file, that would never end");
+}
+
+#[test]
+fn the_clone_is_of_exactly_the_entry_that_made_the_file_due() {
+    let mut bench = alone_within(every(4));
+    let sets = ["1", "2", "3", "4"].map(|value| {
+        let token = bench.token();
+        Event::Client { token, request: set("k", value), timeout_ms: 100 }
+    });
+    bench.turn(sets);
+    bench.persist();
+    assert_eq!(bench.node.applied(), LogIndex::new(6), "all in one turn");
+    let order = bench.snapshot.as_ref().expect("a file is due");
+    assert_eq!(order.header.last.index, LogIndex::new(4));
+    assert_eq!((order.header.revision.get(), order.header.keys), (3, 1));
+    assert!(lines(order).contains(r#""value":"2""#), "{}", lines(order));
+    assert_ne!(order.header.state_hash, bench.node.store().state_hash());
+}
+
+#[test]
+fn replicas_take_their_next_clone_at_the_same_entry_however_long_a_file_takes() {
+    let taken = |slow: bool| {
+        let mut bench = alone_within(every(4));
+        (0..3).for_each(|_| write(&mut bench, "v"));
+        if !slow {
+            bench.written();
+        }
+        (0..3).for_each(|_| write(&mut bench, "v"));
+        if slow {
+            bench.written();
+        }
+        write(&mut bench, "v");
+        ordered(&bench)
+    };
+    assert_eq!((taken(false), taken(true)), (Some(8), Some(8)));
+}
+
+#[test]
+fn what_is_applied_while_the_clone_waits_for_its_turn_counts_towards_the_next_file() {
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(4));
+    let entries = (1..=7).map(nth).collect();
+    bench.peer(N2, append(N2, 1, (0, 0), entries, 7));
+    assert_eq!(ordered(&bench), None, "entry 4 is applied, but not durable here");
+    bench.persist();
+    assert_eq!(ordered(&bench), Some(4));
+    bench.written();
+    bench.peer(N2, append(N2, 1, (1, 7), vec![nth(8)], 8));
+    bench.persist();
+    assert_eq!(ordered(&bench), Some(8));
+}
+
+#[test]
+fn a_clone_waits_until_its_last_entry_is_durable_here() {
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(2));
+    bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), nth(2)], 2));
+    assert_eq!(bench.node.applied(), LogIndex::new(2));
+    bench.ticks(100);
+    assert_eq!(ordered(&bench), None);
+    assert_eq!(bench.node.unfinished(), Some("a database file to be written"));
+    bench.persist();
+    assert_eq!(ordered(&bench), Some(2));
+}
+
+#[test]
+fn pitfall_100_replicas_do_not_write_at_the_same_moment() {
+    let mut bench = of_three();
+    bench.elect();
+    let turns = |bench: &Bench| [N1, N2, N3].map(|node| turn_among_replicas(bench.node.raft(), node));
+    assert_eq!(turns(&bench), [2, 0, 1], "n1 leads");
+    let term = bench.node.raft().term().get();
+    bench.peer(N2, append(N2, term + 1, (term, 1), Vec::new(), 1));
+    assert_eq!(turns(&bench), [0, 2, 1], "n2 leads");
+}
+
+/// n1 leads three nodes, and has written 4 MiB: a file takes 128 ms. Then these seconds have passed. A file is due as soon
+/// as n2 has everything.
+fn nearly_due(seconds: usize) -> Bench {
+    let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(2));
+    bench.elect();
+    bench.room(8 << 20, false);
+    bench.ask(set("k", &"x".repeat(4 << 20)));
+    bench.persist();
+    (0..seconds).for_each(|_| second(&mut bench));
+    bench
+}
+
+/// The same, and n2 has everything.
+fn due_after(seconds: usize) -> Bench {
+    let mut bench = nearly_due(seconds);
+    bench.acknowledge_everything(N2);
+    bench
+}
+
+#[test]
+fn pitfall_100_the_leader_waits_for_as_long_as_its_followers_write() {
+    let mut bench = due_after(2);
+    // Twice 128 ms.
+    bench.ticks(24);
+    assert_eq!(ordered(&bench), None);
+    bench.ticks(2);
+    assert_eq!(ordered(&bench), Some(2));
+}
+
+#[test]
+fn nobody_waits_so_long_that_the_next_file_is_late() {
+    let bench = due_after(0);
+    assert_eq!(ordered(&bench), Some(2), "as fast as it grows, the next one is due in a quarter of a second");
+}
+
+#[test]
+fn a_file_is_done_halfway_to_the_next_one() {
+    let mut bench = nearly_due(2);
+    bench.ask(set("l", &"x".repeat(1_400_000)));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    // The next one is due in 750 ms. This one takes up to 256 ms, so it waits for 119 ms, and not for its turn.
+    bench.ticks(10);
+    assert_eq!(ordered(&bench), None);
+    bench.ticks(3);
+    assert_eq!(ordered(&bench), Some(2));
+}
+
+#[test]
+fn a_file_is_written_faster_than_the_log_grows() {
+    let rate = |sets: usize| {
+        let mut bench = alone_within(Limits { snapshot_count: 1_000, ..every(1) });
+        bench.room(64 << 20, false);
+        (0..sets).for_each(|_| write(&mut bench, &"x".repeat(4 << 20)));
+        bench.ask(ClientRequest::Snapshot);
+        bench.snapshot.as_ref().expect("a file is ordered").bytes_per_second
+    };
+    assert_eq!(rate(1), 32 << 20);
+    let grown = 4 * record(&"x".repeat(4 << 20));
+    assert!((6 * grown..7 * grown).contains(&rate(4)), "{} of {grown}", rate(4));
+}
+
+#[test]
+fn a_clients_request_takes_the_clone_out_of_the_queue() {
+    let mut bench = due_after(2);
+    assert_eq!(ordered(&bench), None);
+    let token = bench.ask(ClientRequest::Snapshot);
+    assert_eq!(ordered(&bench), Some(2));
+    bench.written();
+    assert!(matches!(bench.response_to(token), Some(Ok(_))));
+}
+
+#[test]
+fn pitfall_45_a_trigger_is_not_lost_while_a_file_is_written() {
+    let mut bench = alone_within(every(4));
+    (0..2).for_each(|_| write(&mut bench, "v"));
+    let first = bench.snapshot.take().expect("a file is due");
+    (0..9).for_each(|_| write(&mut bench, "v"));
+    assert_eq!(ordered(&bench), None, "one at a time");
+    bench.turn([Event::SnapshotWritten(Ok(info(first.header.last)))]);
+    assert_eq!(ordered(&bench), Some(13), "at once, though nothing more is written");
+}
+
+#[test]
+fn pitfall_45_after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten() {
+    let mut bench = alone_within(every(4));
+    (0..2).for_each(|_| write(&mut bench, "v"));
+    assert_eq!(ordered(&bench), Some(4));
+    bench.unwritten();
+    write(&mut bench, "v");
+    bench.ticks(999);
+    assert_eq!(ordered(&bench), None, "10 seconds");
+    bench.ticks(1);
+    assert_eq!(ordered(&bench), Some(5), "though nothing more is written");
+    bench.written();
+    (0..3).for_each(|_| write(&mut bench, "v"));
+    assert_eq!(ordered(&bench), None, "what is in a file is not counted again");
+}
+
+#[test]
+fn a_client_is_answered_once_its_file_is_there() {
+    let mut bench = alone_within(every(1_000_000));
+    let first = bench.ask(ClientRequest::Snapshot);
+    assert_eq!(ordered(&bench), Some(2));
+    write(&mut bench, "v");
+    let (second, third) = (bench.ask(ClientRequest::Snapshot), bench.ask(ClientRequest::Snapshot));
+    let index = |bench: &Bench, token| match bench.response_to(token) {
+        Some(Ok(ClientResponse { body: ResponseBody::Snapshot(info), .. })) => info.last.index.get(),
+        other => panic!("{other:?}"),
+    };
+    bench.written();
+    assert_eq!(index(&bench, first), 2);
+    assert_eq!(bench.response_to(second), None, "that file does not cover what it had applied");
+    assert_eq!(ordered(&bench), Some(3), "the next one follows at once");
+    bench.written();
+    assert_eq!((index(&bench, second), index(&bench, third)), (3, 3));
+    let fourth = bench.ask(ClientRequest::Snapshot);
+    assert_eq!(index(&bench, fourth), 3, "there is one that covers everything");
+    assert_eq!((ordered(&bench), bench.node.unfinished()), (None, None));
+}
+
+#[test]
+fn a_client_hears_that_its_file_could_not_be_written() {
+    let mut bench = alone_within(every(1_000_000));
+    let (first, second) = (bench.ask(ClientRequest::Snapshot), bench.ask(ClientRequest::Snapshot));
+    bench.unwritten();
+    let failed = RequestError::SnapshotFailed { reason: "the disk is full".to_owned() };
+    assert_eq!((bench.error(first), bench.error(second)), (Some(&failed), Some(&failed)));
+    let third = bench.ask(ClientRequest::Snapshot);
+    assert_eq!(ordered(&bench), Some(2), "a client need not wait for the end of the pause");
+    bench.written();
+    assert!(matches!(bench.response_to(third), Some(Ok(_))));
+}
+
+#[test]
+fn a_client_hears_that_there_is_nothing_to_write() {
+    let mut bench = of_three();
+    let token = bench.ask(ClientRequest::Snapshot);
+    assert_eq!(bench.error(token), Some(&RequestError::NothingApplied));
+    assert_eq!(bench.node.unfinished(), None);
+}
+
+#[test]
+fn pitfall_54_a_shutdown_answers_who_waits_for_a_file() {
+    let mut bench = alone_within(every(1_000_000));
+    let token = bench.ask(ClientRequest::Snapshot);
+    bench.client_responses = bench.node.shut_down().client_responses;
+    assert!(matches!(bench.error(token), Some(RequestError::SnapshotFailed { .. })));
+    bench.client_responses = bench.node.shut_down().client_responses;
+    assert_eq!(bench.client_responses, [], "it is answered once");
+}
+
+#[test]
+fn the_log_is_compacted_to_the_older_of_two_files() {
+    let mut bench = alone_within(every(1_000_000));
+    (0..3).for_each(|_| write(&mut bench, "v"));
+    bench.ask(ClientRequest::Snapshot);
+    bench.written();
+    bench.ticks(100);
+    assert_eq!((bench.compact, first_index(&bench)), (None, 1), "the newest file may be unreadable");
+    (0..2).for_each(|_| write(&mut bench, "v"));
+    bench.ask(ClientRequest::Snapshot);
+    bench.written();
+    assert_eq!((bench.compact, first_index(&bench)), (Some(LogIndex::new(5)), 6));
+    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(7), LogIndex::new(5)]));
+    write(&mut bench, "v");
+    bench.ask(ClientRequest::Snapshot);
+    bench.written();
+    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(8), LogIndex::new(7)]), "two are kept");
+    assert_eq!(bench.compact, Some(LogIndex::new(7)));
+}
+
+#[test]
+fn a_compaction_leaves_a_tail_for_slow_peers() {
+    let mut bench = with_files(&[N1, N2, N3], &[60, 50], (0, 60), 60);
+    bench.turn([]);
+    let state_bytes = bench.node.store().size_bytes();
+    let tail = state_bytes / 5;
+    let through = bench.compact.expect("the start compacts what the last life left").get();
+    let bytes = |from: u64| (from + 1..=50).map(|index| nth(index).payload.len() as u64).sum::<u64>();
+    assert!(bytes(through) <= tail, "{through}: the tail is at most a fifth of {state_bytes} bytes");
+    assert!(bytes(through - 1) > tail, "{through}: and no less");
+    assert_eq!(bench.node.raft().first_index(), LogIndex::new(through + 1));
+}
+
+#[test]
+fn the_tail_is_shorter_by_what_the_log_grew_while_the_file_was_written() {
+    let set_all = |bench: &mut Bench, keys: std::ops::Range<u32>| {
+        for key in keys {
+            bench.ask(set(&format!("key{key:03}"), "a value"));
+            bench.persist();
+        }
+    };
+    // How many of the entries that the older file covers the log keeps.
+    let kept = |grown: u32| {
+        let mut bench = alone_within(every(1_000_000));
+        set_all(&mut bench, 0..100);
+        bench.ask(ClientRequest::Snapshot);
+        let older = bench.written().header.last.index.get();
+        set_all(&mut bench, 0..50);
+        bench.ask(ClientRequest::Snapshot);
+        set_all(&mut bench, 0..grown);
+        bench.written();
+        older + 1 - first_index(&bench)
+    };
+    let tail = kept(0);
+    assert!(tail > 5, "a tail of {tail} entries");
+    assert_eq!(kept(5), tail - 5);
+    assert_eq!(kept(100), 0);
+}
+
+#[test]
+fn pitfall_41_what_an_installed_file_covers_is_compacted_only_when_it_is_durable() {
+    let mut bench = of_three();
+    bench.peer(N2, append(N2, 1, (0, 0), (1..=6).map(nth).collect(), 0));
+    bench.kept_files = None;
+    for index in [3, 5] {
+        let received = Some(bench.node.memberships.latest().clone());
+        bench.peer(N2, install(N2, 1, id(index), received));
+    }
+    bench.turn([Event::DatabaseLoaded { id: info(id(5)).id, store: Ok(Box::new(store_at(5))) }]);
+    bench.ticks(200);
+    assert_eq!((bench.compact, bench.kept_files.take()), (None, None), "nothing of the log is durable");
+    bench.persist();
+    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(5), LogIndex::new(3)]));
+    bench.ticks(100);
+    assert_eq!(bench.compact, Some(LogIndex::new(3)));
+}
+
+/// A node of three with two files, a member of feature level 1, and entries of this size after the older file.
+fn beside_an_old_member(size_bytes: u32) -> Bench {
+    let mut entries: Vec<Entry> = (1..=20).map(nth).collect();
+    entries.iter_mut().skip(10).for_each(|entry| entry.payload = Bytes::new());
+    let mut recovered = recovered(1, &entries);
+    recovered.entries.iter_mut().skip(10).for_each(|meta| meta.size_bytes = size_bytes);
+    recovered.committed = LogIndex::new(20);
+    let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
+    let files = vec![info(id(20)), info(id(10))];
+    let database = StartState { store: store_at(20), membership: Membership::first(&members), files };
+    let mut bench = Bench::started(database, recovered, Limits::default());
+    bench.turn([handshake(N3, 1)]);
+    bench
+}
+
+#[test]
+fn entries_are_held_for_a_member_that_takes_no_files_within_a_bound() {
+    let mut bench = beside_an_old_member(1000);
+    bench.ticks(100);
+    assert_eq!(bench.compact, None, "a follower does not know what the old member has");
+    bench.turn([handshake(N3, level::INSTALL)]);
+    bench.ticks(100);
+    assert!(bench.compact.is_some(), "it was upgraded");
+
+    let mut bench = beside_an_old_member(1 << 27);
+    bench.ticks(100);
+    assert!(bench.compact.is_some(), "10 entries of 128 MiB are more than a member may hold");
+}
+
+#[test]
+fn who_is_given_up_releases_nothing_that_others_need() {
+    let mut bench = beside_an_old_member(1 << 27);
+    bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));
+    bench.ticks(100);
+    let tail = bench.compact.expect("the old member is given up");
+    assert!(tail <= LogIndex::new(10));
+    for index in [18, 20] {
+        bench.node.snapshots.installed(info(id(index)), view!(bench.node), &bench.node.credit);
+    }
+    bench.ticks(100);
+    assert_eq!(bench.compact, Some(LogIndex::new(15)), "the transfer is not");
+}
+
+#[test]
+fn what_is_known_to_be_committed_is_told_once_a_tick() {
+    let mut bench = alone();
+    bench.ticks(1);
+    assert_eq!(bench.committed.take(), Some(LogIndex::new(2)));
+    write(&mut bench, "v");
+    assert_eq!(bench.committed, None, "not for each entry");
+    bench.ticks(1);
+    assert_eq!(bench.committed.take(), Some(LogIndex::new(3)));
+    bench.ticks(10);
+    assert_eq!(bench.committed, None);
+
+    let mut bench = with_files(&[N1, N2, N3], &[4], (0, 8), 6);
+    bench.ticks(10);
+    assert_eq!(bench.committed, None, "the log knew that");
+}

@@ -1,0 +1,483 @@
+//! Plans changes of the members, on request or when the core says that a configuration is due.
+//!
+//! A request becomes a joint configuration if this node leads and the core allows it. It is answered once the final
+//! configuration has been applied: from then on, nothing depends on the removed members.
+//!
+//! The leader appends the first configuration of a cluster only after every member has said that it understands such
+//! entries. Until then, the members cannot change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lograft_kv::Command;
+use lograft_raft::ChangeRefusal;
+use lograft_types::{
+    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, level, mark,
+};
+use rand_xoshiro::Xoshiro256PlusPlus;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
+
+use crate::cluster_view::ClusterView;
+use crate::memberships::configuration;
+use crate::peer::Refusal;
+
+/// A restored cluster begins at least this many revisions after its backup, and at most twice as many.
+///
+/// 2^40: no cluster writes as much between a backup and its end. After a thousand restores, revisions are still exact where
+/// JSON numbers are floating-point ones.
+const REVISION_GAP: u64 = 1 << 40;
+
+/// What to do about a request for changes.
+#[derive(Debug)]
+pub(crate) enum Plan {
+    /// There is nothing to change.
+    Done,
+    /// A new leader has not heard from all members yet: ask again soon.
+    Wait,
+    /// Hand leadership to this node first: the leader would lose its vote.
+    HandOver(NodeId),
+    /// Append this joint configuration.
+    Change(Membership),
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(crate) struct Reconfiguration {
+    /// For the ids of new members, and the revision of a restored cluster.
+    rng: Xoshiro256PlusPlus,
+    /// For how many ticks each learner has been caught up.
+    caught_up_ticks: BTreeMap<NodeId, u32>,
+    /// The term in which this node has last raised the revision of a restored cluster.
+    raised_in: Option<Term>,
+    /// When the role, the term or the leader last changed.
+    role_since_ms: u64,
+}
+
+impl Reconfiguration {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            rng: Xoshiro256PlusPlus::seed_from_u64(seed),
+            caught_up_ticks: BTreeMap::new(),
+            raised_in: None,
+            role_since_ms: 0,
+        }
+    }
+
+    /// The role, the term or the leader has changed.
+    pub(crate) const fn role_changed(&mut self, now_ms: u64) {
+        self.role_since_ms = now_ms;
+    }
+
+    /// On a leader: the configuration that is due, if there is one.
+    pub(crate) fn due(&self, view: ClusterView<'_>) -> Option<Membership> {
+        let due = view.raft.due_configuration()?;
+        let index = view.raft.last().index.next();
+        let latest = view.latest();
+        if latest.is_joint() {
+            let members = latest.members.iter().filter(|member| due.contains(member.id)).cloned().collect();
+            return Some(Membership { index, outgoing: Vec::new(), members, ..latest.clone() });
+        }
+        // The first configuration says that the cluster has begun: the revision must be above the backup's by then.
+        first_membership(view, index).filter(|_| !self.must_raise_revision(view))
+    }
+
+    /// On a leader: the command that raises the revision, if this restored cluster has just begun. It must be proposed
+    /// before any other.
+    ///
+    /// Clients may still know revisions of the life that was lost, in conditions and as positions of watches. The log
+    /// decides on the new revision, so that all members agree on it, and chance makes it another one each time.
+    pub(crate) fn revision_bump(&mut self, view: ClusterView<'_>, revision: Revision) -> Option<Command> {
+        self.must_raise_revision(view).then(|| {
+            let gap = REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
+            Command::Bump { revision: Revision::new(revision.get() + gap) }
+        })
+    }
+
+    /// The command of [`Self::revision_bump`] was proposed in this term.
+    pub(crate) const fn revision_raised(&mut self, term: Term) {
+        self.raised_in = Some(term);
+    }
+
+    fn must_raise_revision(&self, view: ClusterView<'_>) -> bool {
+        let members = view.latest();
+        view.config.is_restored
+            && members.index == LogIndex::ZERO
+            && self.raised_in != Some(view.raft.term())
+            && members.members.iter().all(|member| view.level_of(member) >= level::RESTORE)
+    }
+
+    /// Decides what to do about these changes.
+    ///
+    /// # Errors
+    /// Why they cannot be made, and what would help.
+    pub(crate) fn plan(&mut self, view: ClusterView<'_>, changes: &[MemberChange]) -> Result<Plan, String> {
+        let latest = view.latest();
+        let index = latest.index;
+        let is_settled = !latest.is_joint() && index <= view.commit;
+        let mut next = joint_membership(view);
+        let is_update = |change: &MemberChange| matches!(change, MemberChange::Update { .. });
+        if changes.is_empty() {
+            return Err("no change was asked for".to_owned());
+        }
+        if changes.len() > 1 && changes.iter().any(is_update) {
+            return Err("an update stands alone: ask for it by itself".to_owned());
+        }
+        let is_new_in_role = view.now_ms < self.role_since_ms + view.config.election_timeout_ms();
+        let mut is_done = true;
+        for change in changes {
+            is_done &= !self.apply_change(view, &mut next, change)?;
+        }
+        if is_done {
+            return if is_settled { Ok(Plan::Done) } else { Err(under_way(index)) };
+        }
+        if next.voters.is_empty() {
+            return Err("the last voter cannot go: promote another member first".to_owned());
+        }
+        if next.members.len() > MAX_MEMBERS {
+            return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
+        }
+        next.encode().map_err(|error| error.to_string())?;
+        match view.raft.may_configure(&configuration(&next)) {
+            Ok(()) => {}
+            Err(ChangeRefusal::NoQuorum { .. }) if is_new_in_role => return Ok(Plan::Wait),
+            Err(refusal) => return Err(why_not(view, refusal)),
+        }
+        if !next.voters.contains(&view.id())
+            && let Ok(to) = view.raft.successor_among(configuration(&next).incoming())
+        {
+            mark!(LeaderToGo);
+            return Ok(Plan::HandOver(to));
+        }
+        Ok(Plan::Change(next))
+    }
+
+    /// Makes one change to `next`. Returns whether it has any effect.
+    fn apply_change(
+        &mut self,
+        view: ClusterView<'_>,
+        next: &mut Membership,
+        change: &MemberChange,
+    ) -> Result<bool, String> {
+        let known = |next: &Membership, named: &str| match next.find(named) {
+            Some(member) => Ok(member.clone()),
+            None => {
+                let names: BTreeSet<_> = next.members.iter().map(|member| &*member.name).collect();
+                let names: Vec<_> = names.into_iter().collect();
+                Err(format!("{named} is no member: the members are {}", names.join(", ")))
+            }
+        };
+        match change {
+            MemberChange::Add { name, peer_urls, no_auto_promote } => {
+                let member = ConfiguredMember {
+                    id: NodeId::new(0),
+                    name: name.clone(),
+                    peer_urls: peer_urls.clone(),
+                    client_urls: Vec::new(),
+                    incarnation: 0,
+                    added_index: next.index,
+                    feature_level: 0,
+                    no_auto_promote: *no_auto_promote,
+                };
+                self.add(view, next, member)
+            }
+            MemberChange::Promote { member } => {
+                let member = known(next, member)?;
+                if next.voters.contains(&member.id) {
+                    return Ok(false);
+                }
+                next.learners.retain(|id| *id != member.id);
+                insert(&mut next.voters, member.id);
+                Ok(true)
+            }
+            MemberChange::Remove { member } => {
+                let member = known(next, member)?;
+                next.learners.retain(|id| *id != member.id);
+                next.voters.retain(|id| *id != member.id);
+                // A voter stays in the list until the final configuration.
+                if !next.outgoing.contains(&member.id) {
+                    next.members.retain(|known| known.id != member.id);
+                }
+                Ok(true)
+            }
+            MemberChange::Pin { name, incarnation, feature_level } => {
+                let id = known(next, name)?.id;
+                let needed = next.feature_level;
+                let member = next.member_mut(id).expect("it was found");
+                if member.incarnation == *incarnation {
+                    return Ok(false);
+                }
+                if member.incarnation != 0 {
+                    return Err(Refusal::OtherDirectory { name: name.clone() }.to_string());
+                }
+                if *feature_level < needed {
+                    let (name, level) = (name.clone(), *feature_level);
+                    return Err(Refusal::TooOld { name, level, needed }.to_string());
+                }
+                (member.incarnation, member.feature_level) = (*incarnation, *feature_level);
+                Ok(true)
+            }
+            MemberChange::Update { member, peer_urls } => {
+                let member = known(next, member)?;
+                reachable(view, next, &member.name, peer_urls)?;
+                let member = next.member_mut(member.id).expect("it was found");
+                let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
+                Ok(before != *peer_urls)
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        view: ClusterView<'_>,
+        next: &mut Membership,
+        mut member: ConfiguredMember,
+    ) -> Result<bool, String> {
+        let ConfiguredMember { name, peer_urls, .. } = &member;
+        // A voter that the same request removes does not block a new member of the same name.
+        let stays = |member: &&ConfiguredMember| {
+            next.voters.contains(&member.id) || next.learners.contains(&member.id)
+        };
+        if let Some(known) = next.members.iter().filter(stays).find(|known| known.name == *name) {
+            if known.peer_urls == *peer_urls {
+                return Ok(false);
+            }
+            return Err(format!(
+                "{name} is a member already, at {}: choose another name, or move it with an update",
+                known.peer_urls.join(", ")
+            ));
+        }
+        reachable(view, next, name, peer_urls)?;
+        member.id = loop {
+            let id = NodeId::new(self.rng.next_u64());
+            if id.get() != 0 && next.member(id).is_none() {
+                break id;
+            }
+        };
+        let place = next.members.partition_point(|known| known.id < member.id);
+        insert(&mut next.learners, member.id);
+        next.members.insert(place, member);
+        Ok(true)
+    }
+
+    /// A tick has passed: once a learner has been caught up for long enough, it gets its vote, together with all others
+    /// that have caught up. Returns the configuration to append.
+    pub(crate) fn promotion(
+        &mut self,
+        view: ClusterView<'_>,
+        mut has_credit_for: impl FnMut(&Membership) -> bool,
+    ) -> Option<Membership> {
+        if !view.raft.takes_changes() {
+            self.caught_up_ticks.clear();
+            return None;
+        }
+        let latest = view.latest();
+        let waits = |id: &&NodeId| {
+            let member = latest.member(**id);
+            member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
+                && view.raft.has_caught_up(**id)
+        };
+        let waiting: BTreeSet<NodeId> = latest.learners.iter().filter(waits).copied().collect();
+        self.caught_up_ticks.retain(|id, _| waiting.contains(id));
+        for &id in &waiting {
+            *self.caught_up_ticks.entry(id).or_default() += 1;
+        }
+        let due_ms = view.config.limits.promote_after_ms;
+        let is_due =
+            self.caught_up_ticks.values().any(|&ticks| u64::from(ticks) * view.config.tick_ms >= due_ms);
+        if !is_due {
+            return None;
+        }
+        let changes: Vec<_> =
+            waiting.iter().map(|id| MemberChange::Promote { member: id.to_string() }).collect();
+        // If all together could cost the majority, one alone may not. An obstacle may be temporary: the next tick tries
+        // again.
+        for changes in std::iter::once(&changes[..]).chain(changes.chunks(1)) {
+            if let Ok(Plan::Change(membership)) = self.plan(view, changes)
+                && missing_for(view, &membership).is_none()
+                && has_credit_for(&membership)
+            {
+                mark!(PromotedByItself);
+                self.caught_up_ticks.clear();
+                return Some(membership);
+            }
+        }
+        None
+    }
+}
+
+/// The first members with what they have said about themselves. `None` until all have said that they understand
+/// configurations.
+fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
+    let mut membership = Membership { index, ..view.latest().clone() };
+    for member in &mut membership.members {
+        if member.id == view.id() {
+            (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);
+            continue;
+        }
+        match view.peers.introduction(member.id) {
+            Some(said) => (member.incarnation, member.feature_level) = (said.incarnation, said.feature_level),
+            // It has said so before the cluster began.
+            None if member.incarnation != 0 => {}
+            None => return None,
+        }
+        if member.feature_level < level::MEMBERSHIP {
+            mark!(OlderMemberAwaited);
+            return None;
+        }
+    }
+    let lowest = membership.members.iter().map(|member| member.feature_level).min();
+    membership.feature_level = lowest.unwrap_or_default();
+    Some(membership)
+}
+
+/// A joint configuration without any change yet.
+fn joint_membership(view: ClusterView<'_>) -> Membership {
+    let latest = view.latest().clone();
+    Membership { index: view.raft.last().index.next(), outgoing: latest.voters.clone(), ..latest }
+}
+
+/// The configuration that raises the feature level, if every member understands more than the cluster uses. An obstacle
+/// may be temporary: the next tick tries again.
+pub(crate) fn higher_level(view: ClusterView<'_>) -> Option<Membership> {
+    let latest = view.latest();
+    let lowest = latest.members.iter().map(|member| view.level_of(member)).min().unwrap_or_default();
+    if !view.raft.takes_changes() || latest.index == LogIndex::ZERO || lowest <= latest.feature_level {
+        return None;
+    }
+    let mut next = joint_membership(view);
+    next.feature_level = lowest;
+    for member in &mut next.members {
+        member.feature_level = view.level_of(member);
+    }
+    view.raft.may_configure(&configuration(&next)).is_ok().then_some(next)
+}
+
+/// Checks that members can reach another one at these URLs, and that nobody else is there.
+fn reachable(
+    view: ClusterView<'_>,
+    next: &Membership,
+    name: &str,
+    peer_urls: &[String],
+) -> Result<(), String> {
+    if peer_urls.is_empty() {
+        return Err(format!("{name} needs a URL at which its peers reach it"));
+    }
+    let is_secure = |url: &String| url.starts_with("https://");
+    if let Some(secure) = peer_urls.iter().find(|url| is_secure(url) && !view.config.has_peer_tls) {
+        return Err(format!(
+            "{secure} needs TLS, and {} has no certificate for its peers: write http://, or first give all members \
+             --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+            view.config.name
+        ));
+    }
+    let stays = |member: &&ConfiguredMember| {
+        member.name != name && (next.voters.contains(&member.id) || next.learners.contains(&member.id))
+    };
+    let others = || next.members.iter().filter(stays);
+    // A new member that has never run proves nothing.
+    let has_run = |member: &ConfiguredMember| member.incarnation != 0 || member.added_index == LogIndex::ZERO;
+    let has_tls = |member: &&ConfiguredMember| has_run(member) && member.peer_urls.iter().any(is_secure);
+    // Whoever answers there would get the whole log, without a certificate.
+    if let Some(plain) = peer_urls.iter().find(|url| !is_secure(url))
+        && let Some(secure) = others().find(has_tls)
+    {
+        let why = format!("{plain} has no TLS, and {} is at {}", secure.name, secure.peer_urls.join(", "));
+        return Err(format!("{why}: give an address that begins with https://"));
+    }
+    // The first one that speaks TLS takes all others with it.
+    let lacks_tls = |member: &&ConfiguredMember| {
+        let said = || view.peers.introduction(member.id).is_some_and(|said| said.has_peer_tls);
+        has_run(member) && member.id != view.id() && !said()
+    };
+    if let Some(secure) = peer_urls.iter().find(|url| is_secure(url))
+        && !next.members.iter().any(|member| has_tls(&member))
+        && let Some(other) = others().find(lacks_tls)
+    {
+        return Err(format!(
+            "{secure} needs TLS, and {} has not said yet that it has certificates for its peers: give it --peer-cert-file, \
+             --peer-key-file and --peer-trusted-ca-file, and start it",
+            other.name
+        ));
+    }
+    let taken = |member: &&ConfiguredMember| member.peer_urls.iter().any(|url| peer_urls.contains(url));
+    match others().find(taken) {
+        Some(other) => Err(format!(
+            "{0} is at {1} already; if it has moved, too, first give it any free address: `lograft member update {0} URL`",
+            other.name,
+            peer_urls.join(", ")
+        )),
+        None => Ok(()),
+    }
+}
+
+/// On a leader: why this learner has no vote yet, and what helps.
+pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) -> Option<String> {
+    if !view.raft.is_leader() {
+        return None;
+    }
+    let name = &learner.name;
+    if learner.incarnation == 0 {
+        return Some("it has not started yet".to_owned());
+    }
+    if learner.no_auto_promote {
+        return Some(format!("`lograft member promote {name}`"));
+    }
+    if !view.raft.has_caught_up(learner.id) {
+        return Some("it has not caught up yet".to_owned());
+    }
+    let mut next = view.latest().clone();
+    next.learners.retain(|id| *id != learner.id);
+    insert(&mut next.voters, learner.id);
+    missing_for(view, &next)
+}
+
+/// On a leader: who is missing for the cluster to get these voters without being asked, and what helps. An operator may
+/// know better.
+fn missing_for(view: ClusterView<'_>, next: &Membership) -> Option<String> {
+    let missing = view.raft.may_gain_votes(&configuration(next).without_outgoing()).err()?;
+    let names: Vec<_> = missing.into_iter().map(|id| view.name_of(id)).collect();
+    Some(format!(
+        "{}, which is down: without it, a cluster with one more voter could stop; start it or remove it",
+        names.join(", ")
+    ))
+}
+
+fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
+    match refusal {
+        ChangeRefusal::NotLeader => format!("{} does not lead", view.config.name),
+        ChangeRefusal::TermUncommitted | ChangeRefusal::HandingOver { .. } => {
+            format!("{} has just begun to lead, or is about to end: try again in a moment", view.config.name)
+        }
+        ChangeRefusal::UnderWay { index: LogIndex::ZERO } => {
+            let members = view.latest().members.iter();
+            let silent = members.filter(|member| view.level_of(member) < level::MEMBERSHIP);
+            let names: Vec<_> = silent.map(|member| &*member.name).collect();
+            format!(
+                "the first configuration is not in the log yet: every member must have run this version once; start \
+                 or upgrade {}",
+                names.join(", ")
+            )
+        }
+        ChangeRefusal::UnderWay { index } => under_way(index),
+        ChangeRefusal::NotNext => unreachable!("every plan begins with today's voters"),
+        ChangeRefusal::Behind { node, match_index, last_index } => format!(
+            "{} is too far behind to vote ({match_index} of {last_index} entries): promote it when it has caught up",
+            view.name_of(node)
+        ),
+        ChangeRefusal::NoQuorum { missing } => {
+            let names: Vec<_> = missing.into_iter().map(|id| view.name_of(id).to_owned()).collect();
+            format!(
+                "no majority could commit it; down or too far behind: {}: start them, or remove them first",
+                names.join(", ")
+            )
+        }
+    }
+}
+
+fn under_way(index: LogIndex) -> String {
+    format!("another change has not ended yet (entry {index}): try again in a moment")
+}
+
+/// Adds an id to a sorted list.
+fn insert(ids: &mut Vec<NodeId>, id: NodeId) {
+    ids.insert(ids.partition_point(|known| *known < id), id);
+}
