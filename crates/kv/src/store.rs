@@ -223,7 +223,7 @@ impl Store {
         self.deletions.count_in(range)
     }
 
-    /// Whether a [`Command::Forget`] up to this revision would forget anything.
+    /// Whether a [`Command::Forget`](crate::Command::Forget) up to this revision would forget anything.
     pub fn has_deletions_until(&self, through: Revision) -> bool {
         self.deletions.oldest().is_some_and(|(oldest, _)| oldest <= through)
     }

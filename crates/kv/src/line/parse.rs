@@ -145,7 +145,7 @@ fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     std::str::from_utf8(text).ok().map(str::as_bytes)
 }
 
-/// Takes a number as [`append_number`] writes it.
+/// Takes a number as [`Line::append_to`] writes it.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
     let digits = rest.iter().take(20).take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, after) = rest.split_at(digits);
