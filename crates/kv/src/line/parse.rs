@@ -1,0 +1,345 @@
+//! How a line is read.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use lograft_types::{LeaseId, LogIndex, Revision};
+use serde::Deserialize;
+
+use super::{Line, NEVER, OwnedLine};
+use crate::access::Access;
+use crate::effect::Versioned;
+use crate::json::{Text, needs_escape};
+use crate::lease::{Label, Lease};
+use crate::ordered_map::Key;
+
+/// Why a block of lines is not a part of a store.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LineError {
+    /// A newer version wrote it.
+    #[error("line {line}: unknown type of line {name:?}")]
+    UnknownType {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// The name of its first field.
+        name: String,
+    },
+    /// A newer version wrote it: the type of the line is known, but not all that it says.
+    #[error("line {line}: {reason}")]
+    UnknownField {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// What is unknown.
+        reason: String,
+    },
+    /// Not a line of a store, or not spelled as this program spells it.
+    #[error("line {line}: {reason}")]
+    Malformed {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The lines of a block do not rise strictly.
+    #[error("line {line}: the key is not above the one before it")]
+    OutOfOrder {
+        /// The line's number in its block, counted from 1.
+        line: u64,
+    },
+    /// The first key of a block is not above the last one of the block before it.
+    #[error("a block begins with a key that is not above the last one of the block before it")]
+    BlocksOutOfOrder,
+    /// A key was changed after the store's revision.
+    #[error("a key has mod_revision {found}, but the store is at revision {revision}")]
+    Revision {
+        /// The key's.
+        found: Revision,
+        /// The store's.
+        revision: Revision,
+    },
+    /// There are too many deletions, or some that the store has forgotten.
+    #[error("no store remembers these {found} deletions")]
+    Deletions {
+        /// How many lines there are.
+        found: usize,
+    },
+    /// Two requests have the same id, or there are too many.
+    #[error("no store remembers these {found} requests")]
+    Requests {
+        /// How many there are up to the first that does not fit.
+        found: usize,
+    },
+    /// A key is attached to a lease that does not exist.
+    #[error("a key is attached to lease {lease}, which does not exist")]
+    NoLease {
+        /// The lease.
+        lease: LeaseId,
+    },
+}
+
+impl LineError {
+    /// Whether the lines are those of a newer version, if a checksum shows that they are as they were written.
+    pub const fn is_newer(&self) -> bool {
+        matches!(self, Self::UnknownType { .. } | Self::UnknownField { .. })
+    }
+}
+
+/// A line, and its length in bytes.
+type Parsed = (OwnedLine, usize);
+
+/// Parses the first of these lines, which has this number in its block.
+///
+/// # Errors
+/// If it is not exactly as [`Line::append_to`] writes it.
+pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
+    parse_plain(lines).map_or_else(|| parse_any(lines, number), Ok)
+}
+
+/// Parses the first of these lines if it holds a key and a value in plain text, without escapes or base64: the common
+/// case. Accepts only the spelling of [`Line::append_to`].
+fn parse_plain(lines: &[u8]) -> Option<Parsed> {
+    let mut rest = lines;
+    skip(&mut rest, b"{\"key\":\"")?;
+    let key = take_text(&mut rest)?;
+    skip(&mut rest, b"\",\"value\":\"")?;
+    let value = take_text(&mut rest)?;
+    skip(&mut rest, b"\",\"create_revision\":")?;
+    let create_revision = Revision::new(take_number(&mut rest)?);
+    skip(&mut rest, b",\"mod_revision\":")?;
+    let mod_revision = Revision::new(take_number(&mut rest)?);
+    skip(&mut rest, b",\"version\":")?;
+    let version = take_number(&mut rest)?;
+    let lease = match skip(&mut rest, b",\"lease\":") {
+        Some(()) => LeaseId::new(take_number(&mut rest).filter(|lease| *lease > 0)?),
+        None => LeaseId::NONE,
+    };
+    skip(&mut rest, b"}\n")?;
+    let numbers = Numbers { create_revision, mod_revision, version, lease };
+    if key.is_empty() || !numbers.are_possible() {
+        return None;
+    }
+    let value = Bytes::copy_from_slice(value);
+    Some((Line::Pair(Key::from(key), numbers.of(value)), lines.len() - rest.len()))
+}
+
+fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
+    *rest = rest.strip_prefix(expected)?;
+    Some(())
+}
+
+/// Takes text up to the first byte that would need an escape.
+fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut length = 0;
+    // Most chunks are text. The branchless fold over a chunk is vectorized; the search in it is not.
+    for chunk in rest.chunks(32) {
+        if chunk.iter().fold(false, |found, byte| found | needs_escape(*byte)) {
+            length += chunk.iter().take_while(|byte| !needs_escape(**byte)).count();
+            break;
+        }
+        length += chunk.len();
+    }
+    let (text, after) = rest.split_at(length);
+    *rest = after;
+    std::str::from_utf8(text).ok().map(str::as_bytes)
+}
+
+/// Takes a number as [`Line::append_to`] writes it.
+fn take_number(rest: &mut &[u8]) -> Option<u64> {
+    let digits = rest.iter().take(20).take_while(|byte| byte.is_ascii_digit()).count();
+    let (digits, after) = rest.split_at(digits);
+    *rest = after;
+    if digits.is_empty() || (digits.len() > 1 && digits[0] == b'0') {
+        return None;
+    }
+    digits
+        .iter()
+        .try_fold(0_u64, |number, digit| number.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
+}
+
+/// Parses the first of these lines, or says what is wrong with it.
+fn parse_any(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
+    let length = lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1);
+    let line = &lines[..length];
+    let parsed = match first_field(line) {
+        Some("key" | "key64") | None => parse_pair(line),
+        Some("deleted" | "deleted64") => parse_deletion(line),
+        Some("access") => parse_access(line),
+        Some("forgotten") => parse_forgotten(line),
+        Some("lease") => parse_lease(line),
+        Some("forgotten_requests") => parse_forgotten_requests(line),
+        Some("request") => parse_json(line).map(Line::Request),
+        // An unknown type takes precedence over any other error in the line.
+        Some(name) => return Err(LineError::UnknownType { line: number, name: name.to_owned() }),
+    };
+    let mut again = Vec::with_capacity(length);
+    parsed
+        .and_then(|parsed| {
+            parsed.borrowed().append_to(&mut again);
+            if again == line { Ok((parsed, length)) } else { Err("another spelling of a line".to_owned()) }
+        })
+        .map_err(|reason| {
+            // So serde begins what it says about names that it does not find.
+            if reason.starts_with("unknown field") || reason.starts_with("unknown variant") {
+                // What is known instead would only distract.
+                let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
+                LineError::UnknownField { line: number, reason }
+            } else {
+                LineError::Malformed { line: number, reason }
+            }
+        })
+}
+
+/// The name of a line's first field, if it is spelled without escapes.
+fn first_field(line: &[u8]) -> Option<&str> {
+    let name = line.strip_prefix(b"{\"")?;
+    let end = name.iter().position(|byte| matches!(byte, b'"' | b'\\'))?;
+    let name = name[end..].starts_with(b"\":").then_some(&name[..end])?;
+    std::str::from_utf8(name).ok()
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawPair<'a> {
+    #[serde(borrow)]
+    key: Option<Text<'a>>,
+    #[serde(borrow)]
+    key64: Option<Text<'a>>,
+    #[serde(borrow)]
+    value: Option<Text<'a>>,
+    #[serde(borrow)]
+    value64: Option<Text<'a>>,
+    create_revision: Revision,
+    mod_revision: Revision,
+    version: u64,
+    #[serde(default)]
+    lease: LeaseId,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawLease {
+    lease: LeaseId,
+    granted: LogIndex,
+    ttl_ms: u64,
+    left_ms: u64,
+    #[serde(default)]
+    owner: u64,
+    label: Option<Label>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawDeletion<'a> {
+    #[serde(borrow)]
+    deleted: Option<Text<'a>>,
+    #[serde(borrow)]
+    deleted64: Option<Text<'a>>,
+    revision: Revision,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawForgottenRequests {
+    forgotten_requests: Revision,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawAccess {
+    access: Access,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawForgotten {
+    forgotten: Revision,
+}
+
+/// The history of a key, and its lease.
+struct Numbers {
+    create_revision: Revision,
+    mod_revision: Revision,
+    version: u64,
+    lease: LeaseId,
+}
+
+impl Numbers {
+    /// Whether a key can have these numbers. The first change takes revision 2.
+    fn are_possible(&self) -> bool {
+        self.create_revision > Revision::EMPTY_STORE
+            && self.mod_revision >= self.create_revision
+            && self.version > 0
+    }
+
+    fn of(self, value: Bytes) -> Versioned {
+        let Self { create_revision, mod_revision, version, lease } = self;
+        Versioned { value, create_revision, mod_revision, version, lease }
+    }
+}
+
+fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
+    // The message may quote a field's name, control characters included.
+    serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
+}
+
+fn key_of(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
+    let key = bytes_of(field, text, base64)?;
+    if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(key)) }
+}
+
+fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
+    match parse_json(line)? {
+        RawAccess { access } if access == Access::default() => Err("no roles and no users".to_owned()),
+        raw => Ok(Line::Access(raw.access)),
+    }
+}
+
+fn parse_forgotten(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawForgotten = parse_json(line)?;
+    Ok(Line::Forgotten(raw.forgotten))
+}
+
+fn parse_forgotten_requests(line: &[u8]) -> Result<OwnedLine, String> {
+    match parse_json(line)? {
+        RawForgottenRequests { forgotten_requests: NEVER } => Err("requests are never forgotten".to_owned()),
+        raw => Ok(Line::ForgottenRequests(raw.forgotten_requests)),
+    }
+}
+
+fn parse_deletion(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawDeletion<'_> = parse_json(line)?;
+    Ok(Line::Deletion(key_of("deleted", raw.deleted, raw.deleted64)?, raw.revision))
+}
+
+fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
+    let RawLease { lease, granted, ttl_ms, left_ms, owner, label } = parse_json(line)?;
+    if lease == LeaseId::NONE || left_ms > ttl_ms {
+        return Err("a lease that nobody grants".to_owned());
+    }
+    Ok(Line::Lease(lease, Lease { granted, ttl_ms, left_ms, owner, label: label.map(Arc::new) }))
+}
+
+fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawPair<'_> = parse_json(line)?;
+    let key = key_of("key", raw.key, raw.key64)?;
+    let value = bytes_of("value", raw.value, raw.value64)?;
+    let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
+    let numbers = Numbers { create_revision, mod_revision, version, lease };
+    if !numbers.are_possible() {
+        return Err("revisions or a version that no key has".to_owned());
+    }
+    Ok(Line::Pair(key, numbers.of(Bytes::from(value.into_boxed_slice()))))
+}
+
+/// A field's bytes, from whichever form is present.
+fn bytes_of(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
+        (None, Some(Text(base64))) => {
+            STANDARD.decode(&*base64).map_err(|error| format!("\"{field}64\" is not base64: {error}"))
+        }
+        (None, None) | (Some(_), Some(_)) => Err(format!("not one {field}")),
+    }
+}

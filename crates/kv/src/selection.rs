@@ -1,0 +1,194 @@
+//! Which keys to read, in which order, and how many.
+
+use bytes::Bytes;
+use lograft_types::Revision;
+
+use crate::effect::{KeyValue, Page, Versioned};
+
+/// The keys from `start` on, up to but not including `end`. The default has all keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeyRange {
+    /// The first possible key.
+    pub start: Bytes,
+    /// The first key after the range; `None`: there is no end.
+    pub end: Option<Bytes>,
+}
+
+impl KeyRange {
+    /// One key.
+    pub fn only(key: &Bytes) -> Self {
+        Self { start: key.clone(), end: Some(after(key)) }
+    }
+
+    /// All keys that begin with `prefix`.
+    pub fn prefix(prefix: &Bytes) -> Self {
+        // The first key after them: the prefix without the bytes at its end that cannot rise, and the last one raised.
+        let kept = prefix.iter().rposition(|byte| *byte < u8::MAX);
+        let end = kept.map(|last| [&prefix[..last], &[prefix[last] + 1]].concat().into());
+        Self { start: prefix.clone(), end }
+    }
+
+    /// The keys that are in both ranges.
+    #[must_use]
+    pub fn and(&self, other: &Self) -> Self {
+        let end = match (&self.end, &other.end) {
+            (Some(one), Some(other)) => Some(one.min(other).clone()),
+            (one, other) => one.as_ref().or(other.as_ref()).cloned(),
+        };
+        Self { start: (&self.start).max(&other.start).clone(), end }
+    }
+
+    /// The keys that begin with `prefix` and sort after `start_after`; if that is empty, from the first key on.
+    pub fn after(prefix: &Bytes, start_after: &Bytes) -> Self {
+        let all = Self::prefix(prefix);
+        if start_after.is_empty() { all } else { all.and(&Self { start: after(start_after), end: None }) }
+    }
+
+    /// The only key that can be in it, if it is that of one key.
+    pub fn key(&self) -> Option<&Bytes> {
+        self.end.as_ref().is_some_and(|end| *end == after(&self.start)).then_some(&self.start)
+    }
+
+    /// The bytes of its bounds.
+    pub fn size_bytes(&self) -> usize {
+        self.start.len() + self.end.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// Whether a key is in it.
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *key >= *self.start && self.end.as_ref().is_none_or(|end| *key < **end)
+    }
+
+    /// Whether all keys of another range are in it.
+    pub(crate) fn covers(&self, other: &Self) -> bool {
+        let ends_later = |end: &Bytes| other.end.as_ref().is_some_and(|other| other <= end);
+        self.start <= other.start && self.end.as_ref().is_none_or(ends_later)
+    }
+
+    /// Whether no key can be in it.
+    pub fn is_empty(&self) -> bool {
+        self.end.as_ref().is_some_and(|end| *end <= self.start)
+    }
+}
+
+/// The first key that sorts after this one.
+fn after(key: &Bytes) -> Bytes {
+    [key, &b"\0"[..]].concat().into()
+}
+
+/// Which keys a page holds, and in which order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Selection {
+    /// The range.
+    pub range: KeyRange,
+    /// Only keys that were created at these revisions.
+    pub created: Revisions,
+    /// Only keys whose last Set was at these revisions.
+    pub modified: Revisions,
+    /// What they are sorted by.
+    pub sort: Sort,
+    /// The last one first.
+    pub reverse: bool,
+    /// The most keys.
+    pub limit: u32,
+    /// The most bytes of keys and values. At least one key is listed, unless the limit is 0.
+    pub max_bytes: usize,
+    /// Leave the values out.
+    pub keys_only: bool,
+    /// Only count the keys. Neither limit applies.
+    pub count_only: bool,
+}
+
+/// Revisions between two bounds, both included. The default has all revisions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Revisions {
+    /// The lowest one; `None`: there is no lower bound.
+    pub min: Option<Revision>,
+    /// The highest one; `None`: there is no upper bound.
+    pub max: Option<Revision>,
+}
+
+/// What keys are sorted by. Equal ones are in bytewise order of the keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Sort {
+    /// The key itself, bytewise.
+    #[default]
+    Key,
+    /// The number of Sets since the key was created.
+    Version,
+    /// The revision at which the key was created.
+    CreateRevision,
+    /// The revision of the last Set of the key.
+    ModRevision,
+}
+
+impl Selection {
+    /// Whether it counts as a look at every key of the range, however small the page is. The same in every version, for ever:
+    /// nodes that disagreed about how much a transaction may look at would diverge.
+    pub fn is_search(&self) -> bool {
+        self.count_only || self.sort != Sort::Key || self.has_bounds()
+    }
+
+    /// Whether it only counts the keys of the range, which takes O(log n).
+    pub fn is_plain_count(&self) -> bool {
+        self.count_only && !self.has_bounds()
+    }
+
+    /// Whether it has bounds on revisions.
+    pub(crate) fn has_bounds(&self) -> bool {
+        [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
+    }
+
+    pub(crate) fn has(&self, stored: &Versioned) -> bool {
+        self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
+    }
+
+    /// The first of these keys, as many as fit into a page.
+    pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a Versioned)>) -> Page {
+        let mut page = Page::default();
+        let mut page_bytes = 0_usize;
+        for (key, stored) in found {
+            let mut stored = stored.clone();
+            if self.keys_only {
+                stored.value = Bytes::new();
+            }
+            page_bytes = page_bytes.saturating_add(key.len() + stored.value.len());
+            let is_full = page.items.len() as u64 >= u64::from(self.limit);
+            if is_full || (page_bytes > self.max_bytes && !page.items.is_empty()) {
+                page.more = true;
+                break;
+            }
+            page.items.push(KeyValue { key: Bytes::copy_from_slice(key), stored });
+        }
+        page
+    }
+}
+
+impl Revisions {
+    /// Whether a revision is between the bounds.
+    pub fn contains(&self, revision: Revision) -> bool {
+        self.min.is_none_or(|min| min <= revision) && self.max.is_none_or(|max| revision <= max)
+    }
+}
+
+/// The keys of all these ranges: ranges in order, none of which touches another one.
+pub(crate) fn joined(mut ranges: Vec<KeyRange>) -> Vec<KeyRange> {
+    ranges.sort_unstable_by(|one, other| one.start.cmp(&other.start));
+    ranges.dedup_by(|next, range| {
+        let is_joined = range.end.as_ref().is_none_or(|end| next.start <= *end);
+        if is_joined {
+            range.end = range.end.take().zip(next.end.take()).map(|(end, other)| end.max(other));
+        }
+        is_joined
+    });
+    ranges
+}
+
+/// Whether one of these ranges, which are in order, contains a key.
+pub(crate) fn contains(ranges: &[KeyRange], key: &[u8]) -> bool {
+    let after = ranges.partition_point(|range| *range.start <= *key);
+    after.checked_sub(1).is_some_and(|at| ranges[at].contains(key))
+}
+
+#[cfg(test)]
+mod tests;

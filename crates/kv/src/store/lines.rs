@@ -1,0 +1,342 @@
+//! The store as lines of JSON, as a database file holds it.
+//!
+//! ```text
+//! {"forgotten":3}
+//! {"deleted":"farewell","revision":5}
+//! {"lease":7,"granted":12,"ttl_ms":10000,"left_ms":5000,"owner":1205…,"label":{"name":"cleanup","since_s":17…}}
+//! {"forgotten_requests":2}
+//! {"request":"3f1a…","index":14,"digest":1205…,"revision":4}
+//! {"key":"greeting","value":"hello","create_revision":2,"mod_revision":3,"version":2}
+//! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
+//! ```
+//!
+//! - The remembered deletions come first, then the leases, then the requests that may come again, then the keys, each in
+//!   strictly rising order. The first line says up to which revision deletions are forgotten. A store that remembers none
+//!   has neither. Requests are forgotten in the same way. A key without a lease names none, and a lease without an owner
+//!   neither.
+//! - The lines depend only on the state: it has the same lines on every node, whatever entries led to it. So the reader
+//!   accepts exactly one spelling; see `line/parse.rs`.
+//! - A line's first field is its type. An unknown type is an error: it holds state of a newer version, and a node
+//!   that dropped it would differ from the others.
+//!
+//! Lines come in blocks, which can be parsed by several threads; [`Store::assemble`] then checks the order between
+//! blocks.
+//!
+//! Caveat: the sizes of keys and values are not limited here.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use lograft_types::{LeaseId, LogIndex, Revision};
+
+use super::{Pair, Store, Stored};
+use crate::guard::Guard;
+use crate::line::parse::{LineError, parse_line};
+use crate::line::{BorrowedLine, Line, NEVER, OwnedLine, Place};
+use crate::ordered_map::{Key, OrderedMap};
+use crate::requests::MAX_REQUESTS;
+
+/// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
+const FILL_BYTES: usize = 64 << 10;
+
+/// The lines of a store as it was when [`Store::lines`] was called, a chunk at a time.
+#[derive(Clone, Debug)]
+pub struct StoreLines {
+    store: Store,
+    /// The last line given.
+    last: Option<Place<Key>>,
+}
+
+impl StoreLines {
+    /// Appends about 64 KiB of lines and returns how many they are; 0 if there are no more.
+    pub fn next(&mut self, out: &mut Vec<u8>) -> u64 {
+        self.portion(FILL_BYTES, out)
+    }
+
+    /// Appends lines up to the one that brings them to this many bytes.
+    fn portion(&mut self, bytes: usize, out: &mut Vec<u8>) -> u64 {
+        let full = out.len() + bytes;
+        let (mut count, mut last) = (0, None);
+        for line in self.rest() {
+            line.append_to(out);
+            count += 1;
+            last = Some(line.place().owned());
+            if out.len() >= full {
+                break;
+            }
+        }
+        self.last = last.or(self.last.take());
+        count
+    }
+
+    /// The lines that were not given yet.
+    fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
+        let Store { map, deletions, leases, requests, guard, .. } = &self.store;
+        let last = self.last.as_ref();
+        // Where each kind begins; `None`: all of that kind were given.
+        let (deletion, lease, request, pair) = match last {
+            None | Some(Place::Access | Place::Forgotten) => {
+                (Some(Bound::Unbounded), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
+            }
+            Some(Place::Deletion(key)) => {
+                (Some(Bound::Excluded(&**key)), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
+            }
+            Some(Place::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(Place::ForgottenRequests) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(Place::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
+            Some(Place::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
+        };
+        let access = guard.line().filter(|_| last.is_none()).map(Line::Access);
+        let is_before_deletions = last.is_none_or(|last| *last < Place::Forgotten);
+        let forgotten = deletions.forgotten().filter(|_| is_before_deletions).map(Line::Forgotten);
+        let deleted = deletion.into_iter().flat_map(|after| deletions.range_from(after));
+        let deleted = deleted.map(|(key, revision)| Line::Deletion(key, revision));
+        let leases = lease.into_iter().flat_map(|after| leases.after(after));
+        let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
+        let is_before_requests = last.is_none_or(|last| *last < Place::ForgottenRequests);
+        let forgotten_requests = Some(requests.forgotten())
+            .filter(|forgotten| is_before_requests && *forgotten != NEVER)
+            .map(Line::ForgottenRequests);
+        let requests = request.into_iter().flat_map(|after| requests.after(after));
+        let requests = requests.map(Line::Request);
+        let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
+        access
+            .into_iter()
+            .chain(forgotten)
+            .chain(deleted)
+            .chain(leases)
+            .chain(forgotten_requests)
+            .chain(requests)
+            .chain(pairs)
+    }
+}
+
+/// What one block of lines holds, in order.
+#[derive(Debug, Default)]
+pub struct StoreBlock {
+    /// Everything but the pairs.
+    others: Vec<OwnedLine>,
+    pairs: Vec<Pair>,
+    /// Of the pairs: the keys that are attached to a lease.
+    attached: Vec<(LeaseId, Key)>,
+    /// The highest revision in it.
+    newest: Option<Revision>,
+    /// Of the pairs.
+    hash_sum: u128,
+    /// Of the pairs.
+    size_bytes: u64,
+}
+
+impl Store {
+    /// The lines of the store as it is now. O(1): they come from a clone.
+    pub fn lines(&self) -> StoreLines {
+        StoreLines { store: self.clone(), last: None }
+    }
+
+    /// The feature level that a reader of [`Self::lines`] needs; 0 if every version that has leases can read them. O(1).
+    pub fn needed_level(&self) -> u32 {
+        self.leases.needed_level().max(self.guard.needed_level())
+    }
+
+    /// Puts a store together from its blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are as
+    /// expected.
+    ///
+    /// # Errors
+    /// If the lines do not rise from block to block, or if a key was changed after `revision`.
+    pub fn assemble(
+        blocks: impl IntoIterator<Item = StoreBlock>,
+        applied: LogIndex,
+        revision: Revision,
+    ) -> Result<Self, LineError> {
+        let mut check = StoreCheck { keeps_requests: true, ..StoreCheck::default() };
+        let blocks = blocks.into_iter().map(|mut block| {
+            check.add(block.check())?;
+            Ok(block.pairs)
+        });
+        let pairs: Vec<Vec<Pair>> = blocks.collect::<Result<_, LineError>>()?;
+        let map = OrderedMap::from_sorted(pairs.into_iter().flatten());
+        let map = map.map_err(|_| LineError::BlocksOutOfOrder)?;
+        Ok(Self { map, applied, ..check.finish(revision)? })
+    }
+}
+
+impl StoreBlock {
+    /// Parses lines, each of which ends with a newline.
+    ///
+    /// # Errors
+    /// If one is not exactly as [`StoreLines`] writes it, or it is not above the one before it.
+    pub fn parse(lines: &[u8]) -> Result<Self, LineError> {
+        let mut block = Self::default();
+        let mut rest = lines;
+        for number in 1.. {
+            if rest.is_empty() {
+                break;
+            }
+            let (line, length) = parse_line(rest, number)?;
+            rest = &rest[length..];
+            if block.last().is_some_and(|last| last >= line.borrowed().place()) {
+                return Err(LineError::OutOfOrder { line: number });
+            }
+            block.newest = block.newest.max(Some(line.borrowed().revision()));
+            let Line::Pair(key, versioned) = line else {
+                block.others.push(line);
+                continue;
+            };
+            if versioned.lease != LeaseId::NONE {
+                block.attached.push((versioned.lease, Key::clone(&key)));
+            }
+            let stored = Stored::with_line(&key, versioned, length as u64);
+            block.hash_sum = block.hash_sum.wrapping_add(stored.hash());
+            block.size_bytes += length as u64;
+            block.pairs.push((key, Arc::new(stored)));
+        }
+        Ok(block)
+    }
+
+    /// How many keys it has.
+    pub const fn len(&self) -> usize {
+        self.pairs.len()
+    }
+
+    /// Whether it has no keys.
+    pub const fn is_empty(&self) -> bool {
+        self.pairs.is_empty()
+    }
+
+    fn first(&self) -> Option<Place<&[u8]>> {
+        let pair = || self.pairs.first().map(|(key, _)| Place::Pair(&**key));
+        self.others.first().map(|line| line.borrowed().place()).or_else(pair)
+    }
+
+    fn last(&self) -> Option<Place<&[u8]>> {
+        let pair = self.pairs.last().map(|(key, _)| Place::Pair(&**key));
+        pair.or_else(|| self.others.last().map(|line| line.borrowed().place()))
+    }
+
+    /// Takes everything but the pairs out of it, to be checked with that of the other blocks.
+    fn check(&mut self) -> BlockCheck {
+        BlockCheck {
+            first: self.first().map(|first| first.owned()),
+            last: self.last().map(|last| last.owned()),
+            newest: self.newest,
+            others: std::mem::take(&mut self.others),
+            attached: std::mem::take(&mut self.attached),
+            hash_sum: self.hash_sum,
+            size_bytes: self.size_bytes,
+            keys: self.pairs.len() as u64,
+        }
+    }
+}
+
+/// What a [`StoreCheck`] needs of a block: everything but its pairs.
+#[derive(Debug)]
+pub struct BlockCheck {
+    first: Option<Place<Key>>,
+    last: Option<Place<Key>>,
+    newest: Option<Revision>,
+    others: Vec<OwnedLine>,
+    attached: Vec<(LeaseId, Key)>,
+    hash_sum: u128,
+    size_bytes: u64,
+    keys: u64,
+}
+
+impl BlockCheck {
+    /// The check of one block, whose pairs are dropped.
+    pub fn of(mut block: StoreBlock) -> Self {
+        block.check()
+    }
+}
+
+/// Checks a store's blocks without keeping their pairs, for a caller that verifies a file and needs no map.
+#[derive(Debug, Default)]
+pub struct StoreCheck {
+    last: Option<Place<Key>>,
+    newest: Option<Revision>,
+    /// What the lines so far add up to, without the pairs.
+    store: Store,
+    /// Whether `store` is to be used. A check can do without the requests, which may be as large as the keys.
+    keeps_requests: bool,
+    /// How many deletions there were.
+    deletions: usize,
+    keys: u64,
+}
+
+impl StoreCheck {
+    /// Adds the block that comes next.
+    ///
+    /// # Errors
+    /// If its lines are not above those so far, or if no store has them.
+    pub fn add(&mut self, next: BlockCheck) -> Result<(), LineError> {
+        if let (Some(last), Some(first)) = (&self.last, &next.first)
+            && last.borrowed() >= first.borrowed()
+        {
+            return Err(LineError::BlocksOutOfOrder);
+        }
+        self.last = next.last.or(self.last.take());
+        self.newest = self.newest.max(next.newest);
+        self.store.hash_sum = self.store.hash_sum.wrapping_add(next.hash_sum);
+        self.store.size_bytes += next.size_bytes;
+        self.keys += next.keys;
+        next.others.into_iter().try_for_each(|line| self.add_line(line))?;
+        // The leases came before the keys.
+        for (lease, key) in next.attached {
+            if self.store.leases.get(lease).is_none() {
+                return Err(LineError::NoLease { lease });
+            }
+            self.store.leases.move_key(&key, LeaseId::NONE, lease);
+        }
+        Ok(())
+    }
+
+    fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
+        let store = &mut self.store;
+        match line {
+            Line::Access(access) => store.guard = Guard::new(access),
+            Line::Forgotten(forgotten) => store.deletions.begin(forgotten),
+            Line::Deletion(key, revision) => {
+                store.deletions.remember(&key, revision);
+                self.deletions += 1;
+            }
+            Line::Lease(id, lease) => store.leases.put(id, lease),
+            Line::ForgottenRequests(forgotten) => store.requests.set_forgotten(forgotten),
+            Line::Request(done) => {
+                let requests = &mut store.requests;
+                let is_new = if self.keeps_requests { requests.add(done) } else { requests.tally(&done) };
+                let found = store.requests.len();
+                if !is_new || found > MAX_REQUESTS {
+                    return Err(LineError::Requests { found });
+                }
+            }
+            Line::Pair(..) => unreachable!("a block keeps its pairs apart"),
+        }
+        Ok(())
+    }
+
+    /// How many keys there are.
+    pub const fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    /// The hash of the state with these lines, at this revision.
+    ///
+    /// # Errors
+    /// If a key was changed after that revision, or if no store has these lines beside its keys.
+    pub fn state_hash(self, revision: Revision) -> Result<u128, LineError> {
+        Ok(self.finish(revision)?.state_hash())
+    }
+
+    /// The store at this revision, without its pairs.
+    fn finish(self, revision: Revision) -> Result<Store, LineError> {
+        if let Some(found) = self.newest.filter(|found| *found > revision) {
+            return Err(LineError::Revision { found, revision });
+        }
+        if self.store.deletions.len() != self.deletions {
+            return Err(LineError::Deletions { found: self.deletions });
+        }
+        Ok(Store { revision, ..self.store })
+    }
+}
+
+#[cfg(test)]
+mod tests;
