@@ -162,6 +162,7 @@ pub fn status_response(status: Status, version: &str) -> v1::StatusResponse {
         pending_requests: status.pending_requests,
         refused_messages: status.refused_messages,
         disk_full: status.disk_full,
+        disk_stuck: status.disk_stuck,
         all_pinned: status.all_pinned,
         configuration_index: status.configuration_index.get(),
         ports: Vec::new(),

@@ -22,8 +22,8 @@ pub(crate) enum Line<K, V, R, A> {
     Deletion(K, Revision),
     /// A lease.
     Lease(LeaseId, Lease),
-    /// Requests up to this revision are forgotten.
-    ForgottenRequests(Revision),
+    /// The requests of the user with this hash are forgotten up to this revision; of [`ANYBODY`]: those of all.
+    ForgottenRequests(u64, Revision),
     /// A request that was carried out.
     Request(R),
     /// A key and its value.
@@ -38,6 +38,9 @@ pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a Versioned, &'a Done, &'a A
 
 /// No request was forgotten yet.
 pub(crate) const NEVER: Revision = Revision::new(0);
+
+/// In the place of a user's hash: no user, or any.
+pub(crate) const ANYBODY: u64 = 0;
 
 /// A request that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,8 +70,8 @@ pub(crate) enum Place<K> {
     Deletion(K),
     /// A lease.
     Lease(LeaseId),
-    /// Up to which revision requests are forgotten.
-    ForgottenRequests,
+    /// Up to which revision the requests of a user are forgotten.
+    ForgottenRequests(u64),
     /// A request.
     Request(LogIndex),
     /// A key and its value.
@@ -82,7 +85,7 @@ impl Place<Key> {
             Self::Forgotten => Place::Forgotten,
             Self::Deletion(key) => Place::Deletion(key),
             Self::Lease(id) => Place::Lease(*id),
-            Self::ForgottenRequests => Place::ForgottenRequests,
+            Self::ForgottenRequests(user) => Place::ForgottenRequests(*user),
             Self::Request(index) => Place::Request(*index),
             Self::Pair(key) => Place::Pair(key),
         }
@@ -96,7 +99,7 @@ impl Place<&[u8]> {
             Self::Forgotten => Place::Forgotten,
             Self::Deletion(key) => Place::Deletion(key.into()),
             Self::Lease(id) => Place::Lease(id),
-            Self::ForgottenRequests => Place::ForgottenRequests,
+            Self::ForgottenRequests(user) => Place::ForgottenRequests(user),
             Self::Request(index) => Place::Request(index),
             Self::Pair(key) => Place::Pair(key.into()),
         }
@@ -110,7 +113,7 @@ impl OwnedLine {
             Self::Forgotten(revision) => Line::Forgotten(*revision),
             Self::Deletion(key, revision) => Line::Deletion(key, *revision),
             Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
-            Self::ForgottenRequests(revision) => Line::ForgottenRequests(*revision),
+            Self::ForgottenRequests(user, revision) => Line::ForgottenRequests(*user, *revision),
             Self::Request(done) => Line::Request(done),
             Self::Pair(key, versioned) => Line::Pair(key, versioned),
         }
@@ -124,7 +127,7 @@ impl<'a> BorrowedLine<'a> {
             Self::Forgotten(_) => Place::Forgotten,
             Self::Deletion(key, _) => Place::Deletion(key),
             Self::Lease(id, _) => Place::Lease(*id),
-            Self::ForgottenRequests(_) => Place::ForgottenRequests,
+            Self::ForgottenRequests(user, _) => Place::ForgottenRequests(*user),
             Self::Request(done) => Place::Request(done.index),
             Self::Pair(key, _) => Place::Pair(key),
         }
@@ -133,9 +136,9 @@ impl<'a> BorrowedLine<'a> {
     /// When the store had what it says; 0 for a lease, and for who may do what.
     pub(crate) fn revision(&self) -> Revision {
         match self {
-            Self::Forgotten(revision) | Self::Deletion(_, revision) | Self::ForgottenRequests(revision) => {
-                *revision
-            }
+            Self::Forgotten(revision)
+            | Self::Deletion(_, revision)
+            | Self::ForgottenRequests(_, revision) => *revision,
             Self::Request(done) => done.revision,
             Self::Lease(..) | Self::Access(_) => Revision::new(0),
             Self::Pair(_, versioned) => versioned.mod_revision,
@@ -167,8 +170,11 @@ impl<'a> BorrowedLine<'a> {
                     serde_json::to_writer(&mut *out, &**label).expect("a vector takes everything");
                 }
             }
-            Self::ForgottenRequests(revision) => {
+            Self::ForgottenRequests(user, revision) => {
                 append_number("{\"forgotten_requests\":", revision.get(), out);
+                if *user != ANYBODY {
+                    append_number(",\"user\":", *user, out);
+                }
             }
             Self::Request(done) => {
                 serde_json::to_writer(&mut *out, done).expect("a vector takes everything");

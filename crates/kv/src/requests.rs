@@ -25,7 +25,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 use crate::command::{Command, Once, Signer};
 use crate::effect::{Effect, Outcome};
 use crate::json::end_of_once;
-use crate::line::{BorrowedLine, Done, Line, NEVER};
+use crate::line::{ANYBODY, BorrowedLine, Done, Line, NEVER};
 use crate::ordered_map::{Measured, OrderedMap};
 
 /// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
@@ -95,8 +95,9 @@ pub(crate) struct Requests {
     /// Those of the newest block, which is not among the others yet.
     newest: Arc<Vec<Done>>,
     shares: Arc<Shares>,
-    /// All requests that were carried out after this revision are remembered.
-    forgotten: Revision,
+    /// By user: all of their requests that were carried out after this revision are remembered, unless that of [`ANYBODY`] is
+    /// later.
+    forgotten: Arc<BTreeMap<u64, Revision>>,
     len: usize,
     hash_sum: u128,
     size_bytes: u64,
@@ -176,12 +177,28 @@ impl Requests {
             };
             found.is_some_and(|done| *done.id == **id)
         };
-        mark.ids.iter().any(is_done) || mark.issued.is_some_and(|issued| issued <= self.forgotten)
+        mark.ids.iter().any(is_done)
+            || mark.issued.is_some_and(|issued| issued <= self.forgotten_for(&mark.ids[0]))
     }
 
-    /// Requests that were carried out up to this revision may be forgotten.
-    pub(crate) const fn forgotten(&self) -> Revision {
-        self.forgotten
+    /// If a request with this id was carried out up to this revision, it may be forgotten.
+    pub(crate) fn forgotten_for(&self, id: &str) -> Revision {
+        let latest = match id_hash(id).1 {
+            // It may have come with any user before.
+            ANYBODY => self.forgotten.values().max(),
+            user => self.forgotten.get(&user).max(self.forgotten.get(&ANYBODY)),
+        };
+        latest.copied().unwrap_or(NEVER)
+    }
+
+    /// Up to which revision the requests of each user may be forgotten, in the order of the users' hashes.
+    pub(crate) fn forgotten(&self) -> impl Iterator<Item = (u64, Revision)> {
+        self.forgotten.iter().map(|(user, revision)| (*user, *revision))
+    }
+
+    /// The feature level that a reader of its lines needs, or 0.
+    pub(crate) fn needed_level(&self) -> u32 {
+        if self.forgotten().any(|(user, _)| user != ANYBODY) { level::REQUEST_AGES } else { 0 }
     }
 
     pub(crate) const fn len(&self) -> usize {
@@ -206,9 +223,9 @@ impl Requests {
     /// Its lines in a database file.
     #[cfg(any(test, fuzzing))]
     pub(crate) fn lines(&self) -> impl Iterator<Item = Vec<u8>> {
-        let forgotten = Some(self.forgotten).filter(|forgotten| *forgotten != NEVER);
+        let forgotten = self.forgotten().map(|(user, revision)| Line::ForgottenRequests(user, revision));
         let requests = self.after(LogIndex::ZERO).map(Line::Request);
-        forgotten.map(Line::ForgottenRequests).into_iter().chain(requests).map(|line| {
+        forgotten.chain(requests).map(|line| {
             let mut bytes = Vec::new();
             line.append_to(&mut bytes);
             bytes
@@ -236,9 +253,8 @@ impl Requests {
             revision: outcome.revision,
             effect: effect.map(Box::new),
         });
-        let has_shares = feature_level >= level::REQUEST_SHARES;
         while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES)
-            && self.forget_oldest(has_shares)
+            && self.forget_oldest(feature_level)
         {}
     }
 
@@ -279,7 +295,8 @@ impl Requests {
     }
 
     /// Forgets what is not spared of the oldest block that has such requests, unless that is the newest block.
-    fn forget_oldest(&mut self, has_shares: bool) -> bool {
+    fn forget_oldest(&mut self, feature_level: u32) -> bool {
+        let has_shares = feature_level >= level::REQUEST_SHARES;
         let first = || self.after(LogIndex::ZERO).next().map(Done::block);
         let Some(block) = (if has_shares { self.shares.oldest_beyond() } else { first() }) else {
             return false;
@@ -296,18 +313,23 @@ impl Requests {
             Arc::make_mut(&mut self.shares).remove(hash.1, block, bytes);
             self.by_id().remove(&hash);
         }
-        let newest = gone.last().expect("the block was chosen for one of them");
-        self.set_forgotten(self.forgotten.max(newest.revision));
+        let owner = |done: &Done| if feature_level >= level::REQUEST_AGES { done.user() } else { ANYBODY };
+        let newest: BTreeMap<_, _> = gone.iter().map(|done| (owner(done), done.revision)).collect();
+        for (user, through) in newest {
+            self.set_forgotten(user, through);
+        }
         true
     }
 
-    /// Requests up to this revision may be forgotten.
-    pub(crate) fn set_forgotten(&mut self, forgotten: Revision) {
-        if self.forgotten != NEVER {
-            self.count(&Line::ForgottenRequests(self.forgotten), false);
+    /// The requests of this user may be forgotten up to this revision, at least.
+    pub(crate) fn set_forgotten(&mut self, user: u64, through: Revision) {
+        let before = self.forgotten.get(&user).copied();
+        if let Some(before) = before {
+            self.count(&Line::ForgottenRequests(user, before), false);
         }
-        self.count(&Line::ForgottenRequests(forgotten), true);
-        self.forgotten = forgotten;
+        let through = before.map_or(through, |before| before.max(through));
+        self.count(&Line::ForgottenRequests(user, through), true);
+        Arc::make_mut(&mut self.forgotten).insert(user, through);
     }
 
     /// Adds a line to the sums, or takes it out of them. Returns its length.

@@ -180,7 +180,7 @@ impl Store {
 
     #[cfg(test)]
     pub(crate) fn forget_requests(&mut self, through: Revision) {
-        self.requests.set_forgotten(through);
+        self.requests.set_forgotten(crate::line::ANYBODY, through);
     }
 
     /// Whether a request with an id was carried out, or may have been and is forgotten.

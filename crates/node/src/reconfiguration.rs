@@ -129,6 +129,9 @@ impl Reconfiguration {
         if is_done {
             return if is_settled { Ok(Plan::Done) } else { Err(under_way(index)) };
         }
+        if latest.is_joint() {
+            return Err(under_way(index));
+        }
         if next.voters.is_empty() {
             return Err("the last voter cannot go: promote another member first".to_owned());
         }
@@ -466,7 +469,7 @@ fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
         ChangeRefusal::NoQuorum { missing } => {
             let names: Vec<_> = missing.into_iter().map(|id| view.name_of(id).to_owned()).collect();
             format!(
-                "no majority could commit it; down or too far behind: {}: start them, or remove them first",
+                "no majority could commit it; down or too far behind: {}: start them, look at their disks, or remove them first",
                 names.join(", ")
             )
         }

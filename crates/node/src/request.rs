@@ -319,6 +319,8 @@ pub struct Status {
     pub refused_messages: u64,
     /// Writes are refused because the disk is full.
     pub disk_full: bool,
+    /// A flush has taken longer than an election timeout, and has not ended.
+    pub disk_stuck: bool,
     /// The committed configuration pins the data directory of every member.
     pub all_pinned: bool,
     /// The feature level that the cluster uses. It rises to the lowest of the members' levels soon after they have announced

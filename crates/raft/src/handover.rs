@@ -131,7 +131,8 @@ impl Raft {
         self.can_write() && !self.fitness.leaving && !self.fitness.loading && !self.is_retired()
     }
 
-    fn is_stuck(&self) -> bool {
+    /// Whether a flush of this node has taken longer than an election timeout, and has not ended.
+    pub fn is_stuck(&self) -> bool {
         self.fitness.flushing_ticks >= self.config.election_timeout_ticks
     }
 

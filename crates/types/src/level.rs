@@ -42,5 +42,8 @@ pub const REQUEST_SHARES: u32 = 12;
 /// a previous value that the command has not asked for.
 pub const OUTCOME: u32 = 13;
 
+/// The first level at which the forgotten requests of one user make no request of another one too old.
+pub const REQUEST_AGES: u32 = 13;
+
 /// The level of this version.
 pub const CURRENT: u32 = OUTCOME;

@@ -296,6 +296,13 @@ impl<'a> Cluster<'a> {
                 see(DISK_FULL)
             )));
         }
+        if status.disk_stuck {
+            findings.push(Finding::wrong(format!(
+                "the disk of {name} does not finish a flush, so {name} helps to commit nothing: look at that disk and at its \
+                 file system; writes go on by themselves{}",
+                see(DISK_SLOW)
+            )));
+        }
         for warning in &status.warnings {
             let grade = if warning.contains(EXPIRED) { Grade::Wrong } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });

@@ -238,6 +238,8 @@ fn a_node_that_answers_with_a_refusal_runs() {
 fn what_a_node_says_of_itself_is_judged() {
     let full = v1::StatusResponse { disk_full: true, ..node(1) };
     assert_found(&[at_home(full)], &["Wrong the disk of n1 is full"]);
+    let stuck = v1::StatusResponse { disk_stuck: true, ..node(1) };
+    assert_found(&[at_home(stuck)], &["Wrong the disk of n1 does not finish a flush"]);
     let latencies = vec![v1::StageLatency { stage: "flush".to_owned(), p99_us: 120_000 }];
     assert_found(
         &[at_home(v1::StatusResponse { latencies, ..node(1) })],

@@ -243,6 +243,8 @@ struct RawDeletion<'a> {
 #[serde(deny_unknown_fields)]
 struct RawForgottenRequests {
     forgotten_requests: Revision,
+    #[serde(default)]
+    user: u64,
 }
 
 #[derive(Deserialize)]
@@ -303,8 +305,10 @@ fn parse_forgotten(line: &[u8]) -> Result<OwnedLine, String> {
 
 fn parse_forgotten_requests(line: &[u8]) -> Result<OwnedLine, String> {
     match parse_json(line)? {
-        RawForgottenRequests { forgotten_requests: NEVER } => Err("requests are never forgotten".to_owned()),
-        raw => Ok(Line::ForgottenRequests(raw.forgotten_requests)),
+        RawForgottenRequests { forgotten_requests: NEVER, .. } => {
+            Err("requests are never forgotten".to_owned())
+        }
+        raw => Ok(Line::ForgottenRequests(raw.user, raw.forgotten_requests)),
     }
 }
 

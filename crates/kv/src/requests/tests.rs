@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::{Command, Op, OpEffect, Refusal, Store, StoreBlock, Txn};
+use crate::{Command, Op, OpEffect, Refusal, Store, StoreBlock, Txn, Versioned};
 use lograft_types::level;
 
 fn bytes(text: &str) -> Bytes {
@@ -110,7 +110,7 @@ fn pitfall_109_a_request_is_refused_if_the_memory_does_not_reach_back() {
     // The first block begins at index 0, which no entry has.
     let forgotten = BLOCK_ENTRIES - 1;
     assert_eq!(requests.len, MAX_REQUESTS + 1 - forgotten as usize);
-    assert_eq!(requests.forgotten(), Revision::new(forgotten + 1));
+    assert_eq!(requests.forgotten_for("any"), Revision::new(forgotten + 1));
     assert!(requests.get(&forgotten.to_string(), 0).is_none());
     assert!(requests.get(&(forgotten + 1).to_string(), 0).is_some());
     let mut store = Store::new();
@@ -135,7 +135,7 @@ fn large_responses_make_the_memory_shorter() {
         requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome, level::CURRENT);
     }
     assert!(requests.len < 70 && requests.size_bytes() <= MAX_REQUESTS_BYTES);
-    assert_eq!(requests.forgotten(), Revision::new(100 - requests.len as u64));
+    assert_eq!(requests.forgotten_for("any"), Revision::new(100 - requests.len as u64));
 }
 
 #[test]
@@ -199,13 +199,29 @@ fn nobody_pushes_out_the_share_of_another_user() {
     assert!(requests.get("ann\x001", 0).is_none(), "as older members have it");
     send(&mut requests, full + 100..full + 3000, level::REQUEST_SHARES);
     assert!(requests.get("ann\x001001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
-    assert!(requests.len() <= MAX_REQUESTS && requests.forgotten() >= Revision::new(2000));
+    assert!(requests.len() <= MAX_REQUESTS && requests.forgotten_for("any") >= Revision::new(2000));
     // A node that begins with a database file forgets the same.
     let mut loaded = Requests::default();
-    loaded.set_forgotten(requests.forgotten());
+    requests.forgotten().for_each(|(user, through)| loaded.set_forgotten(user, through));
     assert!(requests.after(LogIndex::ZERO).all(|done| loaded.add(done.clone())));
     for requests in [&mut requests, &mut loaded] {
         send(requests, full + 3000..full + 6000, level::REQUEST_SHARES);
     }
     assert_eq!(loaded.hash_sum(), requests.hash_sum());
+    // Nor does anybody make the requests of another user look too old.
+    let before = requests.forgotten_for("ann\0new");
+    send(&mut requests, full + 6000..full + 9000, level::REQUEST_AGES);
+    assert_eq!(requests.forgotten_for("ann\0new"), before);
+    assert!(requests.forgotten_for("eve\0new") > before);
+    assert_eq!(requests.forgotten_for("without a user"), requests.forgotten_for("eve\0new"));
+}
+
+#[test]
+fn what_is_forgotten_of_each_user_is_in_the_lines_of_a_store() {
+    let text = "{\"forgotten_requests\":1}\n{\"forgotten_requests\":3,\"user\":7}\n{\"forgotten_requests\":2,\"user\":9}\n";
+    let block = StoreBlock::parse(text.as_bytes()).unwrap();
+    let store = Store::assemble([block], LogIndex::new(9), Revision::new(3)).unwrap();
+    let mut written = Vec::new();
+    store.lines().next(&mut written);
+    assert_eq!((written.as_slice(), store.needed_level()), (text.as_bytes(), level::REQUEST_AGES));
 }

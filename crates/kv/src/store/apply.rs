@@ -171,7 +171,7 @@ impl Store {
             mark!(RequestRepeated);
             return done.unwrap_or_else(|OtherRequest| refused(Refusal::OtherRequest));
         }
-        let forgotten = self.requests.forgotten();
+        let forgotten = self.requests.forgotten_for(&id);
         if once.issued.is_some_and(|issued| issued <= forgotten) {
             return refused(Refusal::TooOld { forgotten });
         }

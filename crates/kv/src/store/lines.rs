@@ -32,7 +32,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use super::{Pair, Store, Stored};
 use crate::guard::Guard;
 use crate::line::parse::{LineError, parse_line};
-use crate::line::{BorrowedLine, Line, NEVER, OwnedLine, Place};
+use crate::line::{BorrowedLine, Line, OwnedLine, Place};
 use crate::ordered_map::{Key, OrderedMap};
 use crate::requests::MAX_REQUESTS;
 
@@ -82,7 +82,7 @@ impl StoreLines {
                 (Some(Bound::Excluded(&**key)), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
             Some(Place::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
-            Some(Place::ForgottenRequests) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(Place::ForgottenRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
             Some(Place::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
             Some(Place::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
         };
@@ -93,10 +93,10 @@ impl StoreLines {
         let deleted = deleted.map(|(key, revision)| Line::Deletion(key, revision));
         let leases = lease.into_iter().flat_map(|after| leases.after(after));
         let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
-        let is_before_requests = last.is_none_or(|last| *last < Place::ForgottenRequests);
-        let forgotten_requests = Some(requests.forgotten())
-            .filter(|forgotten| is_before_requests && *forgotten != NEVER)
-            .map(Line::ForgottenRequests);
+        let is_to_come = move |user| last.is_none_or(|last| *last < Place::ForgottenRequests(user));
+        let forgotten_requests = requests.forgotten().filter(move |(user, _)| is_to_come(*user));
+        let forgotten_requests =
+            forgotten_requests.map(|(user, revision)| Line::ForgottenRequests(user, revision));
         let requests = request.into_iter().flat_map(|after| requests.after(after));
         let requests = requests.map(Line::Request);
         let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
@@ -135,7 +135,7 @@ impl Store {
 
     /// The feature level that a reader of [`Self::lines`] needs; 0 if every version that has leases can read them. O(1).
     pub fn needed_level(&self) -> u32 {
-        self.leases.needed_level().max(self.guard.needed_level())
+        self.leases.needed_level().max(self.guard.needed_level()).max(self.requests.needed_level())
     }
 
     /// Puts a store together from its blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are as
@@ -299,7 +299,7 @@ impl StoreCheck {
                 self.deletions += 1;
             }
             Line::Lease(id, lease) => store.leases.put(id, lease),
-            Line::ForgottenRequests(forgotten) => store.requests.set_forgotten(forgotten),
+            Line::ForgottenRequests(user, through) => store.requests.set_forgotten(user, through),
             Line::Request(done) => {
                 let requests = &mut store.requests;
                 let is_new = if self.keeps_requests { requests.add(done) } else { requests.tally(&done) };
