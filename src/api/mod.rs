@@ -2,7 +2,7 @@
 //!
 //! [`check`] checks a request against the limits. [`keys`], [`txn`], [`lease`] and [`convert`] convert it for the node, and the
 //! node's response for the wire. Errors become an [`ApiError`], which gRPC and HTTP report alike. [`backup`] streams
-//! database files, [`watch`] changes. `documents` holds the JSON documents of HTTP and the command line.
+//! database files, [`watch`] changes.
 //!
 //! [`caller`] knows who asks. Each method checks their rights, against the state that the response is made from.
 //!

@@ -8,7 +8,6 @@ use super::body;
 use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
-use lograft_client::documents::auth::{AuthDoc, ChangeDoc, ChangedDoc};
 
 /// The longest body: a role with many rights.
 const MAX_BODY_BYTES: usize = 256 << 10;
@@ -16,7 +15,7 @@ const MAX_BODY_BYTES: usize = 256 << 10;
 /// Shows all roles and users.
 pub(super) async fn show(api: Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
     Query::parse(parts.uri.query(), &[])?;
-    Ok(respond::json(StatusCode::OK, &AuthDoc::from(api.show_auth(None).await?)))
+    Ok(respond::json(StatusCode::OK, &api.show_auth(None).await?))
 }
 
 /// Makes one change.
@@ -26,10 +25,10 @@ pub(super) async fn change(api: Api, request: Request<Body>) -> Result<Response<
         Ok(body) => body,
         Err(error) => return error.respond(),
     };
-    let document: ChangeDoc = serde_json::from_str(&body).map_err(|error| {
+    let change = serde_json::from_str(&body).map_err(|error| {
         let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
         ApiError::invalid(format!("the body is not a change ({error}): write, for example, {example}"))
     })?;
-    let changed = api.change_auth(document.into(), None).await?;
-    Ok(respond::json(StatusCode::OK, &ChangedDoc::from(changed)))
+    let changed = api.change_auth(change, None).await?;
+    Ok(respond::json(StatusCode::OK, &changed))
 }

@@ -10,13 +10,12 @@ use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
-use lograft_client::documents::SnapshotDoc;
 
 /// Makes this node write a database file. The response comes once the file is durable; a client that gives up hangs up.
 pub(super) async fn snapshot(api: Api, request: Request<Body>) -> Result<Response<Body>, ApiError> {
     Query::parse(request.uri().query(), &[])?;
     let snapshot = api.snapshot(None).await?;
-    Ok(respond::json(StatusCode::OK, &SnapshotDoc::from(snapshot)))
+    Ok(respond::json(StatusCode::OK, &snapshot))
 }
 
 /// Streams a backup. If it fails halfway, the connection breaks: the body is shorter than its `Content-Length` says.

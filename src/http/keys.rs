@@ -13,7 +13,7 @@ use crate::api::check;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
 use crate::proto::v1::list_request::Sort;
-use lograft_client::documents::{DeleteDoc, GetDoc, ListDoc, SetDoc, id_text};
+use lograft_client::json::id_text;
 
 /// The part of a path before the key.
 pub(super) const PREFIX: &str = "/v1/kv/";
@@ -55,9 +55,7 @@ pub(super) async fn get(api: Api, parts: &Parts) -> Result<Response<Body>, ApiEr
         return Ok(response);
     };
     let mut response = match condition.verdict(kv.mod_revision) {
-        Verdict::Respond if wants_document(&parts.headers) => {
-            respond::long(&api, found.clone(), GetDoc::from).await
-        }
+        Verdict::Respond if wants_document(&parts.headers) => respond::long(&api, found.clone()).await,
         Verdict::Respond => respond::value(kv),
         Verdict::NotModified => respond::empty(StatusCode::NOT_MODIFIED),
         Verdict::Failed(fault) => respond::fault(&fault),
@@ -109,7 +107,7 @@ pub(super) async fn put(api: Api, request: Request<Body>) -> Result<Response<Bod
         Err(fault) => return Ok(condition.refusal(fault)),
     };
     let revision = stored.header.unwrap_or_default().revision;
-    let mut response = respond::json(StatusCode::OK, &SetDoc::from(stored));
+    let mut response = respond::json(StatusCode::OK, &stored);
     response.headers_mut().insert(ETAG, condition::etag(revision));
     Ok(response)
 }
@@ -161,7 +159,7 @@ pub(super) async fn delete(api: Api, request: Request<Body>) -> Result<Response<
         deleted => deleted,
     };
     match deleted {
-        Ok(deleted) => Ok(respond::json(StatusCode::OK, &DeleteDoc::from(deleted))),
+        Ok(deleted) => Ok(respond::json(StatusCode::OK, &deleted)),
         Err(fault) => Ok(condition.refusal(fault)),
     }
 }
@@ -226,7 +224,7 @@ pub(super) async fn list(api: Api, parts: &Parts) -> Result<Response<Body>, ApiE
         ..Default::default()
     };
     let answer = api.list(list, None).await?;
-    Ok(respond::long(&api, answer, move |answer| ListDoc::new(answer, !keys_only)).await)
+    Ok(if keys_only { respond::keys_only(&api, answer).await } else { respond::long(&api, answer).await })
 }
 
 fn put_header(headers: &mut HeaderMap, header: &v1::Header) {

@@ -8,7 +8,6 @@ use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
-use lograft_client::documents::lease::{LeaseDoc, LeaseListDoc, RevokeDoc, TimeToLiveDoc};
 
 /// The part of a path before the id.
 pub(super) const PREFIX: &str = "/v1/leases/";
@@ -27,7 +26,7 @@ pub(super) async fn grant(api: Api, parts: &Parts) -> Result<Response<Body>, Api
     let number = |name| query.number(name).map(Option::unwrap_or_default);
     let name = query.text("name").unwrap_or_default().into_owned();
     let grant = v1::GrantRequest { ttl_ms: number("ttl_ms")?, id: number("id")?, name };
-    Ok(respond::json(StatusCode::OK, &LeaseDoc::from(api.grant(grant, None).await?)))
+    Ok(respond::json(StatusCode::OK, &api.grant(grant, None).await?))
 }
 
 /// Gives a lease its whole time again.
@@ -40,14 +39,14 @@ pub(super) async fn keep_alive(api: Api, parts: &Parts) -> Result<Response<Body>
             kept.id
         )));
     }
-    Ok(respond::json(StatusCode::OK, &LeaseDoc::from(kept)))
+    Ok(respond::json(StatusCode::OK, &kept))
 }
 
 /// Ends a lease.
 pub(super) async fn revoke(api: Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
     Query::parse(parts.uri.query(), &[])?;
     let revoked = api.revoke(v1::RevokeRequest { id: id(parts)? }, None).await?;
-    Ok(respond::json(StatusCode::OK, &RevokeDoc::from(revoked)))
+    Ok(respond::json(StatusCode::OK, &revoked))
 }
 
 /// Tells how much time is left of a lease.
@@ -55,7 +54,7 @@ pub(super) async fn time_to_live(api: Api, parts: &Parts) -> Result<Response<Bod
     let query = Query::parse(parts.uri.query(), &["keys", "start_after"])?;
     let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));
     let time = api.time_to_live(v1::TimeToLiveRequest { id: id(parts)?, keys, start_after }, None).await?;
-    Ok(respond::long(&api, time, TimeToLiveDoc::from).await)
+    Ok(respond::long(&api, time).await)
 }
 
 /// Lists the leases.
@@ -64,5 +63,5 @@ pub(super) async fn list(api: Api, parts: &Parts) -> Result<Response<Body>, ApiE
     let limit = u32::try_from(query.number("limit")?.unwrap_or_default()).unwrap_or(u32::MAX);
     let start_after = query.number("start_after")?.unwrap_or_default();
     let list = api.leases(v1::LeaseListRequest { start_after, limit }, None).await?;
-    Ok(respond::long(&api, list, LeaseListDoc::from).await)
+    Ok(respond::long(&api, list).await)
 }

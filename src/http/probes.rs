@@ -8,13 +8,13 @@ use axum::http::request::Parts;
 use axum::http::{Response, StatusCode};
 use lograft_node::{ClientRequest, RequestError};
 use lograft_types::{LogIndex, level};
+use serde::Serialize;
 
 use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
-use lograft_client::diagnosis::{Asked, Grade, diagnose};
-use lograft_client::documents::{ClusterDoc, HealthDoc, StatusDoc, VersionDoc};
+use lograft_client::diagnosis::{Asked, Finding, Grade, diagnose, leader};
 
 /// How long a live node may take to return its status.
 const LIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -27,14 +27,52 @@ const READY_WITHIN: Duration = Duration::from_millis(800);
 pub(super) async fn status(api: Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
     Query::parse(parts.uri.query(), &[])?;
     let status = api.status(v1::StatusRequest::default()).await?;
-    Ok(respond::json(StatusCode::OK, &StatusDoc::from(status)))
+    Ok(respond::json(StatusCode::OK, &status))
 }
 
 /// The status of every member that answers, and what is wrong with the cluster.
 pub(super) async fn cluster(api: &Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
     Query::parse(parts.uri.query(), &[])?;
     let status = api.status(v1::StatusRequest { others: true }).await?;
-    Ok(respond::json(StatusCode::OK, &ClusterDoc::from(status)))
+    Ok(respond::json(StatusCode::OK, &ClusterDoc::new(status)))
+}
+
+/// The status of every member, as they have answered one of them.
+#[derive(Serialize)]
+struct ClusterDoc {
+    /// The name; absent if no leader is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    leader: Option<String>,
+    /// What is not as it should be, the worst first.
+    findings: Vec<Finding>,
+    nodes: Vec<v1::OtherMember>,
+}
+
+impl ClusterDoc {
+    fn new(mut own: v1::StatusResponse) -> Self {
+        let answers = [(own.name.clone(), Ok(own.clone()))];
+        let asked = Asked::named(&answers);
+        let mut findings = diagnose(&asked);
+        findings.retain(|finding| finding.grade > Grade::Ok);
+        let mut nodes = std::mem::take(&mut own.others);
+        nodes.push(v1::OtherMember { name: own.name.clone(), status: Some(own), error: String::new() });
+        nodes.sort_by(|one, other| one.name.cmp(&other.name));
+        Self { leader: leader(&asked).map(|(name, _)| name), findings, nodes }
+    }
+}
+
+#[derive(Serialize)]
+struct VersionDoc {
+    lograft: &'static str,
+    api: &'static str,
+}
+
+/// The response to `/health` in etcd's format, in which `health` is text and not a boolean.
+#[derive(Serialize)]
+struct HealthDoc {
+    health: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reason: String,
 }
 
 /// The versions of the program and of the API.

@@ -19,12 +19,15 @@ pub(super) fn json(status: StatusCode, document: &impl Serialize) -> Response<Bo
 }
 
 /// The document of what a client has asked for. A long one is written on another thread.
-pub(super) async fn long<M: Message + 'static, D: Serialize>(
-    api: &Api,
-    message: M,
-    document: impl FnOnce(M) -> D + Send + 'static,
-) -> Response<Body> {
-    offload(api.tenant(), message.encoded_len(), move || json(StatusCode::OK, &document(message))).await
+pub(super) async fn long(api: &Api, message: impl Message + Serialize + 'static) -> Response<Body> {
+    offload(api.tenant(), message.encoded_len(), move || json(StatusCode::OK, &message)).await
+}
+
+/// The same for a List that asked only for keys.
+pub(super) async fn keys_only(api: &Api, list: v1::ListResponse) -> Response<Body> {
+    let size_bytes = list.encoded_len();
+    offload(api.tenant(), size_bytes, move || json(StatusCode::OK, &lograft_client::json::keys_only(&list)))
+        .await
 }
 
 /// A stored value, as it is.

@@ -10,7 +10,7 @@ use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
-use lograft_client::documents::txn::{DeleteRangeDoc, TxnDoc, TxnRequestDoc};
+use lograft_client::json::parse_txn;
 
 /// Carries out the transaction in the body.
 pub(super) async fn txn(api: Api, request: Request<Body>) -> Result<Response<Body>, ApiError> {
@@ -20,7 +20,7 @@ pub(super) async fn txn(api: Api, request: Request<Body>) -> Result<Response<Bod
         Ok(body) => body,
         Err(error) => return error.respond(),
     };
-    let mut txn = TxnRequestDoc::parse(&body).map_err(ApiError::invalid)?;
+    let mut txn = parse_txn(&body).map_err(ApiError::invalid)?;
     if !request_id.is_empty() {
         if !txn.request_id.is_empty() && txn.request_id != request_id {
             let why = "the Idempotency-Key and the request_id of the transaction differ: give one of them";
@@ -28,7 +28,7 @@ pub(super) async fn txn(api: Api, request: Request<Body>) -> Result<Response<Bod
         }
         txn.request_id = request_id;
     }
-    Ok(respond::long(&api, api.txn(txn, None).await?, TxnDoc::from).await)
+    Ok(respond::long(&api, api.txn(txn, None).await?).await)
 }
 
 /// Removes all keys of a range.
@@ -48,5 +48,5 @@ pub(super) async fn delete_range(api: Api, parts: &Parts) -> Result<Response<Bod
         issued_revision: query.number("issued_revision")?.unwrap_or_default(),
         ..Default::default()
     };
-    Ok(respond::long(&api, api.delete_range(delete, None).await?, DeleteRangeDoc::from).await)
+    Ok(respond::long(&api, api.delete_range(delete, None).await?).await)
 }

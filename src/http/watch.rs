@@ -17,7 +17,6 @@ use super::respond;
 use crate::api::watch::WatchMessage;
 use crate::api::{Api, ApiError, offload};
 use crate::proto::v1;
-use lograft_client::documents::WatchDoc;
 use lograft_kv::Position;
 
 const PARAMETERS: [&str; 10] =
@@ -82,7 +81,7 @@ fn event(response: Result<v1::WatchResponse, ApiError>) -> Bytes {
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
     }
     let mut event = format!("{id}data: ").into_bytes();
-    serde_json::to_writer(&mut event, &WatchDoc::from(response)).expect("its parts are text and numbers");
+    serde_json::to_writer(&mut event, &response).expect("its parts are text and numbers");
     event.extend(b"\n\n");
     // A client may take its time.
     event.shrink_to_fit();

@@ -6,11 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use lograft_client::diagnosis::{Finding, Grade};
-use lograft_client::documents::txn::{DeleteRangeDoc, TxnDoc};
-use lograft_client::documents::{
-    DeleteDoc, GetDoc, ListDoc, MemberChangeDoc, MemberListDoc, SetDoc, StatusDoc, TransferLeadershipDoc,
-    WatchDoc, id_text,
-};
+use lograft_client::json::{self, id_text};
 use lograft_client::v1;
 use lograft_client::{Error, HttpUrl};
 
@@ -29,7 +25,7 @@ pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8>
             Some(kv) if value_only => [kv.raw_value(), b"\n"].concat(),
             kv => pair(kv.as_ref()),
         },
-        Format::Json => line(&GetDoc::from(answer)).into(),
+        Format::Json => line(&answer).into(),
         Format::Table => kv_table(answer.kv.as_slice(), false).into(),
     }
 }
@@ -38,7 +34,7 @@ pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8>
 pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
     match format {
         Format::Simple => [b"OK\n", &*pair(answer.prev_kv.as_ref())].concat(),
-        Format::Json => line(&SetDoc::from(answer)).into(),
+        Format::Json => line(&answer).into(),
         Format::Table => {
             let revision = answer.header.as_ref().map_or(0, |header| header.revision);
             let mut table = table(&["RESULT", "REVISION"]);
@@ -52,7 +48,7 @@ pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
 pub fn del(format: Format, answer: v1::DeleteResponse) -> Vec<u8> {
     match format {
         Format::Simple => [number(answer.deleted), pair(answer.prev_kv.as_ref())].concat(),
-        Format::Json => line(&DeleteDoc::from(answer)).into(),
+        Format::Json => line(&answer).into(),
         Format::Table => {
             (number_table("DELETED", answer.deleted) + &previous(answer.prev_kv.as_slice())).into()
         }
@@ -63,7 +59,7 @@ pub fn del(format: Format, answer: v1::DeleteResponse) -> Vec<u8> {
 pub fn del_range(format: Format, answer: v1::DeleteRangeResponse) -> Vec<u8> {
     match format {
         Format::Simple => [number(answer.deleted), list_lines(&answer.prev_kvs, false)].concat(),
-        Format::Json => line(&DeleteRangeDoc::from(answer)).into(),
+        Format::Json => line(&answer).into(),
         Format::Table => (number_table("DELETED", answer.deleted) + &previous(&answer.prev_kvs)).into(),
     }
 }
@@ -72,7 +68,7 @@ pub fn del_range(format: Format, answer: v1::DeleteRangeResponse) -> Vec<u8> {
 pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
     use v1::op_result::Result;
     if format == Format::Json {
-        return line(&TxnDoc::from(answer)).into();
+        return line(&answer).into();
     }
     let mut text = if answer.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" }.to_vec();
     for result in answer.results.into_iter().filter_map(|result| result.result) {
@@ -97,7 +93,7 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
     }
     let kv = |event: &v1::Event| event.kv.clone().unwrap_or_default();
     match format {
-        Format::Json => line(&WatchDoc::from(response)).into(),
+        Format::Json => line(&response).into(),
         Format::Simple => {
             let lines = response.events.iter().flat_map(|event| match event.r#type() {
                 Type::Set => [b"SET\n", &*pair(Some(&kv(event))), &*pair(event.prev_kv.as_ref())].concat(),
@@ -128,7 +124,7 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
 pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.leader),
-        Format::Json => line(&TransferLeadershipDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => {
             let term = answer.header.as_ref().map_or(0, |header| header.term);
             let mut table = table(&["LEADER", "TERM"]);
@@ -142,16 +138,25 @@ pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
 pub fn members(format: Format, list: v1::MemberListResponse) -> String {
     match format {
         Format::Simple => list.members.iter().map(|member| member_line(&list, member)).collect(),
-        Format::Json => line(&MemberListDoc::from(list)),
+        Format::Json => line(&list),
         Format::Table => member_table(&list),
     }
+}
+
+/// The response to a MemberChange, and the command that starts the new member.
+#[derive(Serialize)]
+struct MemberChangeDoc {
+    #[serde(flatten)]
+    changed: v1::MemberChangeResponse,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
 }
 
 /// The answer to a MemberChange; `command` starts the member that was added. As bare lines: only the command, if there
 /// is one, so that a shell can run it.
 pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, command: Option<String>) -> String {
     if format == Format::Json {
-        return line(&MemberChangeDoc::new(changed, command));
+        return line(&MemberChangeDoc { changed, command });
     }
     let v1::MemberChangeResponse { header, members: now, leader_id, last_index } = changed;
     let list = v1::MemberListResponse { header, members: now, leader_id, last_index };
@@ -249,7 +254,8 @@ pub fn list_lines(kvs: &[v1::KeyValue], keys_only: bool) -> Vec<u8> {
 /// The answer to a List.
 pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8> {
     match (format, answer.count) {
-        (Format::Json, _) => line(&ListDoc::new(answer, !keys_only)).into(),
+        (Format::Json, _) if keys_only => line(&json::keys_only(&answer)).into(),
+        (Format::Json, _) => line(&answer).into(),
         (Format::Simple, Some(count)) => number(count),
         (Format::Simple, None) => list_lines(&answer.kvs, keys_only),
         (Format::Table, Some(count)) => number_table("KEYS", count).into(),
@@ -266,7 +272,7 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
             let documents: Vec<Value> = answers
                 .iter()
                 .map(|(endpoint, answer)| match answer {
-                    Ok(answer) => json!({"endpoint": endpoint, "status": StatusDoc::from(answer.clone())}),
+                    Ok(answer) => json!({"endpoint": endpoint, "status": answer}),
                     Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
                 })
                 .collect();

@@ -20,7 +20,7 @@ use super::args::ClientArgs;
 use super::exit::{Code, Failure, say};
 use super::verbs::{self, INTERRUPTED_WRITE};
 use super::{output, render};
-use lograft_client::documents::txn::TxnRequestDoc;
+use lograft_client::json::parse_txn;
 use lograft_client::v1;
 
 pub const TXN_NOTES: &str = "\
@@ -56,7 +56,7 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
     let text = String::from_utf8(verbs::input(args.file.as_deref())?)
         .map_err(|_| invalid("the transaction is not UTF-8".to_owned()))?;
     let is_json = text.trim_start().starts_with('{');
-    let txn = if is_json { TxnRequestDoc::parse(&text) } else { parse_lines(&text) };
+    let txn = if is_json { parse_txn(&text) } else { parse_lines(&text) };
     let txn = txn.map_err(invalid)?;
     if txn == v1::TxnRequest::default() {
         return Err(invalid(
@@ -175,7 +175,7 @@ mod tests {
             {"key":"b","result":"NOT_EQUAL","value":""}],
             "success":[{"set":{"key":"a key","value":"new value"}},{"delete_range":{"prefix":"b/"}}],
             "failure":[{"get":{"key":"b"}}]}"#;
-        assert_eq!(parse_lines(text), TxnRequestDoc::parse(json));
+        assert_eq!(parse_lines(text), parse_txn(json));
         assert_eq!(parse_lines("\nget a").unwrap().success.len(), 1, "no comparison");
         let commented = parse_lines("# free?\nmod(a) = 0\n  \n# take it\nput a b # mine\n").unwrap();
         assert_eq!((commented.compare.len(), commented.success.len(), commented.failure.len()), (1, 1, 0));

@@ -43,6 +43,8 @@ pub mod documents;
 mod duration;
 mod endpoint;
 mod error;
+#[doc(hidden)]
+pub mod json;
 mod lease;
 mod lock;
 #[doc(hidden)]

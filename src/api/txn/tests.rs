@@ -1,8 +1,8 @@
 use super::*;
-use lograft_client::documents::txn::TxnRequestDoc;
+use lograft_client::json::parse_txn;
 
 fn convert(json: &str) -> Result<(Txn, Consistency), Invalid> {
-    let txn = txn_request(TxnRequestDoc::parse(json).unwrap(), &Limits::default());
+    let txn = txn_request(parse_txn(json).unwrap(), &Limits::default());
     txn.map(|(txn, _, consistency)| (txn, consistency))
 }
 
@@ -17,7 +17,7 @@ fn what_an_unset_variable_leaves_is_no_bound_and_no_condition() {
         (r#"{"success":[{"list":{"end64":""}}]}"#, "a start or an end is empty"),
         (r#"{"if_lease":null}"#, "an id: a number"),
     ] {
-        let error = TxnRequestDoc::parse(json).unwrap_err();
+        let error = parse_txn(json).unwrap_err();
         assert!(error.contains(said), "{error}");
     }
 }

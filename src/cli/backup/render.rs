@@ -12,7 +12,7 @@ use crate::proto::v1;
 use crate::restore::Restored;
 use crate::verify::{FileFacts, FileFindings, Findings, LogFindings};
 use lograft_cli::args::Format;
-use lograft_client::documents::{SnapshotDoc, id_text};
+use lograft_client::json::id_text;
 
 #[cfg(test)]
 mod tests;
@@ -23,7 +23,7 @@ pub(super) fn snapshot(format: Format, answer: v1::SnapshotResponse) -> String {
         Format::Simple => {
             format!("index {}, keys {}, bytes {}\n", answer.index, answer.keys, answer.size_bytes)
         }
-        Format::Json => line(&SnapshotDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => {
             let mut table = table(&["INDEX", "KEYS", "BYTES"]);
             table.add_row([answer.index, answer.keys, answer.size_bytes].map(|number| number.to_string()));

@@ -5,14 +5,13 @@ use comfy_table::Table;
 use super::{cell, line, table};
 use crate::args::Format;
 use lograft_client::date;
-use lograft_client::documents::auth::{AuthDoc, ChangedDoc};
 use lograft_client::token::ID_CHARS;
 use lograft_client::v1;
 
 /// The answer to a change.
 pub(in super::super) fn changed(format: Format, changed: v1::ChangeAuthResponse) -> String {
     match format {
-        Format::Json => line(&ChangedDoc::from(changed)),
+        Format::Json => line(&changed),
         Format::Simple | Format::Table => "OK\n".to_owned(),
     }
 }
@@ -20,7 +19,7 @@ pub(in super::super) fn changed(format: Format, changed: v1::ChangeAuthResponse)
 /// The answer to whoever makes the cluster check rights: who may change them back, and by which tokens.
 pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> String {
     if format == Format::Json {
-        return line(&AuthDoc::from(auth));
+        return line(&auth);
     }
     let is_operator =
         |user: &&v1::User| auth.roles.iter().any(|role| role.operator && user.roles.contains(&role.name));
@@ -42,7 +41,7 @@ pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> St
             auth.tokens.iter().map(line).collect()
         }
         Format::Table => format!("{}\n", token_table(&auth)),
-        Format::Json => line(&AuthDoc::from(auth)),
+        Format::Json => line(&auth),
     }
 }
 
@@ -67,7 +66,7 @@ fn token_table(auth: &v1::ShowAuthResponse) -> Table {
 /// All roles, users and tokens.
 pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> String {
     if format == Format::Json {
-        return line(&AuthDoc::from(auth));
+        return line(&auth);
     }
     let users = user_table(&auth);
     let state = if auth.enabled { "rights are checked" } else { "rights are not checked" };
@@ -77,7 +76,7 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
 /// All roles.
 pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
-        Format::Json => line(&AuthDoc::from(auth)),
+        Format::Json => line(&auth),
         Format::Simple | Format::Table => format!("{}\n", role_table(&auth)),
     }
 }
@@ -85,7 +84,7 @@ pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> Str
 /// All users.
 pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
-        Format::Json => line(&AuthDoc::from(auth)),
+        Format::Json => line(&auth),
         Format::Simple | Format::Table => format!("{}\n", user_table(&auth)),
     }
 }

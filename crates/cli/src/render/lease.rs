@@ -2,14 +2,13 @@
 
 use super::{Format, cell, id_text, line, number, number_table, table, visible};
 use lograft_client::date;
-use lograft_client::documents::lease::{LeaseDoc, LeaseListDoc, RevokeDoc, TimeToLiveDoc};
 use lograft_client::v1;
 
 /// The answer to a Grant.
 pub(in super::super) fn granted(format: Format, answer: v1::GrantResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.id),
-        Format::Json => line(&LeaseDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => lease_table(answer.id, answer.ttl_ms),
     }
 }
@@ -18,7 +17,7 @@ pub(in super::super) fn granted(format: Format, answer: v1::GrantResponse) -> St
 pub(in super::super) fn kept(format: Format, answer: v1::KeepAliveResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.ttl_ms),
-        Format::Json => line(&LeaseDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => lease_table(answer.id, answer.ttl_ms),
     }
 }
@@ -27,7 +26,7 @@ pub(in super::super) fn kept(format: Format, answer: v1::KeepAliveResponse) -> S
 pub(in super::super) fn revoked(format: Format, answer: v1::RevokeResponse) -> String {
     match format {
         Format::Simple => format!("{}\n", answer.deleted),
-        Format::Json => line(&RevokeDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => number_table("DELETED", answer.deleted),
     }
 }
@@ -39,7 +38,7 @@ pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveRespo
             let keys = answer.kvs.iter().flat_map(|kv| [kv.raw_key(), b"\n"].concat());
             number(answer.left_ms).into_iter().chain(keys).collect()
         }
-        Format::Json => line(&TimeToLiveDoc::from(answer)).into(),
+        Format::Json => line(&answer).into(),
         Format::Table => {
             let mut table = table(&["LEASE", "TTL MS", "LEFT MS", "KEYS"]);
             let keys: Vec<_> = answer.kvs.iter().map(|kv| cell(kv.raw_key())).collect();
@@ -54,7 +53,7 @@ pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveRespo
 pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> String {
     match format {
         Format::Simple => answer.leases.iter().map(lease_line).collect(),
-        Format::Json => line(&LeaseListDoc::from(answer)),
+        Format::Json => line(&answer),
         Format::Table => {
             let mut table = table(&["LEASE", "TTL MS", "OWNER", "NAME", "GRANTED"]);
             for v1::LeaseInfo { id, ttl_ms, owner, name, granted_s } in answer.leases {

@@ -1,0 +1,262 @@
+//! The messages of [`v1`] as JSON: what HTTP takes and responds with, and what `-w json` prints.
+//!
+//! `build.rs` derives `Serialize` for the responses and `Deserialize` for the bodies of requests, by these rules:
+//! - A message is an object. Its fields have the names of the proto, and are written in the order of their numbers.
+//! - Bytes are base64: `key_bytes` is `key64`. A response has exactly one of `key` and `key64`.
+//! - An id is a decimal number as text, because JavaScript would round it. A request may also give a number. A `uint64`
+//!   is an id if the last word of its name is `id`, `lease` or `incarnation`. Other numbers are plain numbers.
+//! - An enum is the name of its value. The field of a `oneof` is a field of its message.
+//! - A response has every field, except absent messages and absent `optional` fields.
+//! - A request may leave out any field. An unknown or repeated field, `null`, an array in place of an object, and an
+//!   empty `start` or `end` are errors.
+//!
+//! Caveats: `build.rs` lists the exceptions to the last two rules. This is not protobuf's canonical JSON mapping;
+//! `docs/decisions/json.md` says why.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use serde::de::{Error, MapAccess, Visitor};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::v1;
+
+#[allow(unused_variables, clippy::all, reason = "generated")]
+mod generated {
+    use super::*;
+    include!(concat!(env!("OUT_DIR"), "/json.rs"));
+}
+
+#[cfg(test)]
+mod oracle;
+#[cfg(test)]
+mod tests;
+
+/// An id as text.
+pub fn id_text(id: u64) -> String {
+    id.to_string()
+}
+
+/// The document of a List that asked only for keys. The message itself cannot tell a missing value from an empty one.
+pub fn keys_only(list: &v1::ListResponse) -> impl Serialize {
+    Object(list, Values::Omitted)
+}
+
+/// Reads a transaction.
+///
+/// # Errors
+/// What is wrong with it, and an example.
+pub fn parse_txn(json: &str) -> Result<v1::TxnRequest, String> {
+    serde_json::from_str(json).map_err(|why| {
+        let example = r#"{"compare":[{"key":"a","version":0}],"success":[{"set":{"key":"a","value":"b"}}]}"#;
+        format!("this is not a transaction ({why}): write, for example, {example}")
+    })
+}
+
+/// A response, or a message in one.
+trait Response {
+    /// Writes its fields.
+    fn write<O: SerializeMap>(&self, object: &mut O, values: Values) -> Result<(), O::Error>;
+}
+
+/// Whether keys are written with their values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Values {
+    Shown,
+    Omitted,
+}
+
+/// A message, as it is written.
+struct Object<'a, T>(&'a T, Values);
+
+impl<T: Response> Serialize for Object<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut object = serializer.serialize_map(None)?;
+        self.0.write(&mut object, self.1)?;
+        object.end()
+    }
+}
+
+/// A list of messages, as it is written.
+struct Objects<'a, T>(&'a [T], Values);
+
+impl<T: Response> Serialize for Objects<'_, T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.0.iter().map(|message| Object(message, self.1)))
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// Writes the bytes if there are any, and otherwise the text, even if it is empty.
+fn write_text_or_bytes<O: SerializeMap>(
+    object: &mut O,
+    (name, text): (&str, &String),
+    (name64, bytes): (&str, &Bytes),
+) -> Result<(), O::Error> {
+    if bytes.is_empty() {
+        object.serialize_entry(name, text)
+    } else {
+        object.serialize_entry(name64, &Base64(bytes.clone()))
+    }
+}
+
+/// A deleted key has no value.
+fn write_event_kv<O: SerializeMap>(event: &v1::Event, object: &mut O) -> Result<(), O::Error> {
+    let values = match event.r#type() {
+        v1::event::Type::Set => Values::Shown,
+        v1::event::Type::Delete => Values::Omitted,
+    };
+    event.kv.as_ref().map_or(Ok(()), |kv| object.serialize_entry("kv", &Object(kv, values)))
+}
+
+/// The keys of a lease come without their values. The list is absent if it is empty.
+fn write_time_to_live_response_kvs<O: SerializeMap>(
+    lease: &v1::TimeToLiveResponse,
+    object: &mut O,
+) -> Result<(), O::Error> {
+    if lease.kvs.is_empty() {
+        return Ok(());
+    }
+    object.serialize_entry("kvs", &Objects(&lease.kvs, Values::Omitted))
+}
+
+/// The latencies are one object, `p99_us`, with a field for each stage.
+fn write_status_response_latencies<O: SerializeMap>(
+    status: &v1::StatusResponse,
+    object: &mut O,
+) -> Result<(), O::Error> {
+    let by_stage: BTreeMap<_, _> =
+        status.latencies.iter().map(|v1::StageLatency { stage, p99_us }| (stage, p99_us)).collect();
+    object.serialize_entry("p99_us", &by_stage)
+}
+
+/// The body of a request, or a message in one.
+trait Request {
+    /// The fields that it may have.
+    const FIELDS: &[&str];
+    /// The fields that it must have.
+    const REQUIRED: &[&str];
+    /// It is nothing but a `oneof`, so it must have exactly one field.
+    const IS_CHOICE: bool;
+
+    /// Reads the value of one of [`Self::FIELDS`]. Returns `false` for a `null` that means "absent".
+    fn read<'de, O: MapAccess<'de>>(&mut self, name: &str, object: &mut O) -> Result<bool, O::Error>;
+
+    /// Checks the whole message, of which these fields were given.
+    fn check(&self, given: &[&str]) -> Result<(), &'static str>;
+}
+
+/// Reads an object into a message.
+struct Reader<T>(T);
+
+impl<'de, T: Request> Visitor<'de> for Reader<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<O: MapAccess<'de>>(mut self, mut object: O) -> Result<T, O::Error> {
+        let (mut seen, mut given) = (Vec::new(), Vec::new());
+        while let Some(name) = object.next_key::<String>()? {
+            let Some(&name) = T::FIELDS.iter().find(|known| **known == name) else {
+                let unknown = if T::IS_CHOICE { O::Error::unknown_variant } else { O::Error::unknown_field };
+                return Err(unknown(&name, T::FIELDS));
+            };
+            if seen.contains(&name) {
+                return Err(O::Error::duplicate_field(name));
+            }
+            seen.push(name);
+            if self.0.read(name, &mut object)? {
+                given.push(name);
+            }
+        }
+        if let Some(name) = T::REQUIRED.iter().find(|name| !given.contains(name)) {
+            return Err(O::Error::missing_field(name));
+        }
+        if T::IS_CHOICE && given.is_empty() {
+            return Err(O::Error::custom(format!("expected one of `{}`", T::FIELDS.join("`, `"))));
+        }
+        self.0.check(&given).map_err(O::Error::custom)?;
+        Ok(self.0)
+    }
+}
+
+/// Fills the `oneof` of this name, which must be empty.
+fn choose<T, E: Error>(name: &str, oneof: &mut Option<T>, value: T) -> Result<(), E> {
+    oneof.replace(value).map_or(Ok(()), |_| Err(E::custom(format!("more than one {name} is given"))))
+}
+
+/// A value of an enum, by its name in the proto.
+fn named<T, E: Error>(name: String, value_of: fn(&str) -> Option<T>) -> Result<T, E> {
+    value_of(&name).ok_or_else(|| E::custom(format!("{name:?} is unknown")))
+}
+
+/// An empty bound of a range would mean that there is none, and an unset variable must not delete everything.
+fn check_bound<E: Error>(bound: &[u8]) -> Result<(), E> {
+    if bound.is_empty() {
+        return Err(E::custom("a start or an end is empty: leave it out if there is none"));
+    }
+    Ok(())
+}
+
+/// A forgotten value must not become an empty one.
+fn check_set_request(set: &v1::SetRequest, given: &[&str]) -> Result<(), &'static str> {
+    let has_value = given.contains(&"value") || given.contains(&"value64");
+    if has_value || set.keep_value { Ok(()) } else { Err("a set has no value") }
+}
+
+/// Two changes share the message `Token`, but not all of its fields.
+fn check_change_auth_request(request: &v1::ChangeAuthRequest, _: &[&str]) -> Result<(), &'static str> {
+    use v1::change_auth_request::Change;
+    match &request.change {
+        Some(Change::AddToken(token)) if token.user.is_empty() => Err("missing field `user`"),
+        Some(Change::RemoveToken(token)) if token.expires_in_s != 0 => Err("unknown field `expires_in_s`"),
+        _ => Ok(()),
+    }
+}
+
+/// Bytes that are not text; in a request, any bytes.
+struct Base64(Bytes);
+
+impl Serialize for Base64 {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&STANDARD.encode(&self.0))
+    }
+}
+
+impl<'de> Deserialize<'de> for Base64 {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let bytes = STANDARD.decode(String::deserialize(deserializer)?);
+        bytes
+            .map(|bytes| Self(bytes.into()))
+            .map_err(|error| D::Error::custom(format!("not base64: {error}")))
+    }
+}
+
+/// An id in a request: a number, or text as in the responses.
+struct Id(u64);
+
+impl<'de> Deserialize<'de> for Id {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        #[serde(untagged, expecting = "an id: a number, or the same as text")]
+        enum Either {
+            Number(u64),
+            Text(String),
+        }
+        match Either::deserialize(deserializer)? {
+            Either::Number(id) => Ok(Self(id)),
+            Either::Text(text) => {
+                text.parse().map(Self).map_err(|_| D::Error::custom(format!("{text:?} is no id")))
+            }
+        }
+    }
+}
