@@ -3,6 +3,8 @@
 //! On the wire a key or a value is text in one field or bytes in another. A request may use either, a response uses the
 //! field for text if it can.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use lograft_kv::{
     Attachment, Command, Compare, Compared, Effect, KeyRange, KeyValue, Once, Op, OpEffect, Operand,
@@ -11,12 +13,118 @@ use lograft_kv::{
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, ResponseBody};
 use lograft_types::{LeaseId, Revision};
+use tracing::Instrument;
 
 use super::check::{self, Invalid};
 use super::convert::header;
 use super::error::ApiError;
 use super::lease::lease_id;
+use super::{Api, offload, search_cost_bytes, span};
 use crate::proto::v1;
+use crate::request_budget;
+
+impl Api {
+    /// Reads one key.
+    ///
+    /// # Errors
+    /// A broken limit, or no leader in time.
+    pub async fn get(
+        &self,
+        get: v1::GetRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::GetResponse, ApiError> {
+        let span = span("Get", get.key.len() + get.key_bytes.len());
+        let until = self.deadline(timeout);
+        if get.serializable {
+            self.settle_rights().await;
+        }
+        let request = get_request(get, self.limits())?;
+        let key = read_key(&request);
+        let answer = self.handle.request(request, timeout).instrument(span).await?;
+        self.may_read(answer.guard.as_deref(), &key.map(|key| KeyRange::only(&key)))?;
+        self.room_for(answer.body.size_bytes(), until).await?;
+        get_response(answer)
+    }
+
+    /// Stores a value.
+    ///
+    /// # Errors
+    /// A broken limit, a condition that does not hold, or any of [`lograft_node::RequestError`].
+    pub async fn set(
+        &self,
+        set: v1::SetRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::SetResponse, ApiError> {
+        let span = span("Set", set.key.len() + set.key_bytes.len());
+        let (asked, prev_kv) = (set.if_mod_revision, set.prev_kv);
+        let request = set_request(set, self.limits(), self.is_guarded(timeout).await?)?;
+        let prev_of = written_key(&request).filter(|_| prev_kv);
+        if prev_of.is_some() {
+            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+        }
+        let answer = self.write(request, timeout).instrument(span).await?;
+        set_response(answer, prev_of.as_ref(), asked)
+    }
+
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// A broken limit, a condition that does not hold, or any of [`lograft_node::RequestError`].
+    pub async fn delete(
+        &self,
+        delete: v1::DeleteRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::DeleteResponse, ApiError> {
+        let span = span("Delete", delete.key.len() + delete.key_bytes.len());
+        let (asked, prev_kv) = (delete.if_mod_revision, delete.prev_kv);
+        let request = delete_request(delete, self.limits(), self.is_guarded(timeout).await?)?;
+        let prev_of = written_key(&request).filter(|_| prev_kv);
+        if prev_of.is_some() {
+            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+        }
+        let answer = self.write(request, timeout).instrument(span).await?;
+        delete_response(answer, prev_of.as_ref(), asked)
+    }
+
+    /// Lists keys in order.
+    ///
+    /// # Errors
+    /// A broken limit, or no leader in time.
+    pub async fn list(
+        &self,
+        list: v1::ListRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::ListResponse, ApiError> {
+        let span = span("List", list.prefix.len() + list.prefix_bytes.len());
+        let until = self.deadline(timeout);
+        let consistency = consistency(list.serializable);
+        if list.serializable {
+            self.settle_rights().await;
+        }
+        let selection = selection(list, self.limits())?;
+        self.may_ask_for(&selection.range).await?;
+        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let request = if selection.is_search() {
+            ClientRequest::View { consistency }
+        } else {
+            ClientRequest::List { selection: selection.clone(), consistency }
+        };
+        let answer = self.handle.request(request, timeout).instrument(span).await?;
+        self.may_read(answer.guard.as_deref(), [&selection.range])?;
+        let page = match answer.body {
+            ResponseBody::Listed(page) => page,
+            ResponseBody::Viewed(store) => {
+                let is_count = selection.is_plain_count();
+                let cost_bytes = if is_count { 0 } else { search_cost_bytes(&store, &selection.range) };
+                self.search(cost_bytes, until, move || store.page(&selection)).await?
+            }
+            _ => return Err(ApiError::misfit()),
+        };
+        let bytes = page.size_bytes();
+        self.room_for(bytes, until).await?;
+        Ok(offload(self.tenant(), bytes, move || list_response(answer.header, &page)).await)
+    }
+}
 
 /// What a client gives as text or as bytes.
 pub(super) fn given(field: &'static str, text: String, bytes: Bytes) -> Result<Bytes, Invalid> {
@@ -192,12 +300,12 @@ pub fn delete_request(
 }
 
 /// The key of a Get.
-pub(super) fn read_key(request: &ClientRequest) -> Option<Bytes> {
+fn read_key(request: &ClientRequest) -> Option<Bytes> {
     if let ClientRequest::Get { key, .. } = request { Some(key.clone()) } else { None }
 }
 
 /// The key of a Set or a Delete.
-pub(super) fn written_key(request: &ClientRequest) -> Option<Bytes> {
+fn written_key(request: &ClientRequest) -> Option<Bytes> {
     let ClientRequest::Write(command) = request else { return None };
     let command = if let Command::Once(_, command) = command { command } else { command };
     match command {

@@ -1,7 +1,8 @@
 //! What gRPC and HTTP share: client requests, their checks, conversion, and outcomes.
 //!
-//! [`check`] checks a request against the limits. [`keys`], [`txn`], [`lease`] and [`convert`] convert it for the node, and the
-//! node's response for the wire. Errors become an [`ApiError`], which gRPC and HTTP report alike. [`backup`] streams
+//! [`check`] checks a request against the limits. [`keys`], [`txn`] and [`lease`] each have the methods of [`Api`] for their
+//! resource, and convert its requests for the node and the node's responses for the wire; [`convert`] does that for the cluster.
+//! Errors become an [`ApiError`], which gRPC and HTTP report alike. [`backup`] streams
 //! database files, [`watch`] changes.
 //!
 //! [`caller`] knows who asks. Each method checks their rights, against the state that the response is made from.
@@ -33,17 +34,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
-use lograft_kv::{
-    Command, Effect, KeyRange, MAX_RETURNED_BYTES, Once, Op, Refusal, Right, Store, Txn, Usage, Versioned,
-};
+use lograft_kv::{Effect, KeyRange, Right, Store, Usage};
 use lograft_node::{ClientRequest, Consistency, Header, Limits, MemberStatus, RequestError, ResponseBody};
-use lograft_types::{MemberChange, level};
+use lograft_types::MemberChange;
 use prometheus::GaugeVec;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tracing::{Instrument, Span, debug_span};
+use tracing::{Span, debug_span};
 
 use crate::actor::NodeHandle;
 use crate::audit::{Audit, Change};
@@ -165,212 +163,6 @@ impl Api {
     /// The program's version.
     pub fn version(&self) -> &'static str {
         self.version
-    }
-
-    /// Reads one key.
-    ///
-    /// # Errors
-    /// A broken limit, or no leader in time.
-    pub async fn get(
-        &self,
-        get: v1::GetRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::GetResponse, ApiError> {
-        let span = span("Get", get.key.len() + get.key_bytes.len());
-        let until = self.deadline(timeout);
-        if get.serializable {
-            self.settle_rights().await;
-        }
-        let request = keys::get_request(get, self.limits())?;
-        let key = keys::read_key(&request);
-        let answer = self.handle.request(request, timeout).instrument(span).await?;
-        self.may_read(answer.guard.as_deref(), &key.map(|key| KeyRange::only(&key)))?;
-        self.room_for(answer.body.size_bytes(), until).await?;
-        keys::get_response(answer)
-    }
-
-    /// Stores a value.
-    ///
-    /// # Errors
-    /// A broken limit, a condition that does not hold, or any of [`lograft_node::RequestError`].
-    pub async fn set(
-        &self,
-        set: v1::SetRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::SetResponse, ApiError> {
-        let span = span("Set", set.key.len() + set.key_bytes.len());
-        let (asked, prev_kv) = (set.if_mod_revision, set.prev_kv);
-        let request = keys::set_request(set, self.limits(), self.is_guarded(timeout).await?)?;
-        let prev_of = keys::written_key(&request).filter(|_| prev_kv);
-        if prev_of.is_some() {
-            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
-        }
-        let answer = self.write(request, timeout).instrument(span).await?;
-        keys::set_response(answer, prev_of.as_ref(), asked)
-    }
-
-    /// Removes a key.
-    ///
-    /// # Errors
-    /// A broken limit, a condition that does not hold, or any of [`lograft_node::RequestError`].
-    pub async fn delete(
-        &self,
-        delete: v1::DeleteRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::DeleteResponse, ApiError> {
-        let span = span("Delete", delete.key.len() + delete.key_bytes.len());
-        let (asked, prev_kv) = (delete.if_mod_revision, delete.prev_kv);
-        let request = keys::delete_request(delete, self.limits(), self.is_guarded(timeout).await?)?;
-        let prev_of = keys::written_key(&request).filter(|_| prev_kv);
-        if prev_of.is_some() {
-            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
-        }
-        let answer = self.write(request, timeout).instrument(span).await?;
-        keys::delete_response(answer, prev_of.as_ref(), asked)
-    }
-
-    /// Lists keys in order.
-    ///
-    /// # Errors
-    /// A broken limit, or no leader in time.
-    pub async fn list(
-        &self,
-        list: v1::ListRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::ListResponse, ApiError> {
-        let span = span("List", list.prefix.len() + list.prefix_bytes.len());
-        let until = self.deadline(timeout);
-        let consistency = keys::consistency(list.serializable);
-        if list.serializable {
-            self.settle_rights().await;
-        }
-        let selection = keys::selection(list, self.limits())?;
-        self.may_ask_for(&selection.range).await?;
-        let _place = request_budget::for_list(self.tenant(), until).await?;
-        let request = if selection.is_search() {
-            ClientRequest::View { consistency }
-        } else {
-            ClientRequest::List { selection: selection.clone(), consistency }
-        };
-        let answer = self.handle.request(request, timeout).instrument(span).await?;
-        self.may_read(answer.guard.as_deref(), [&selection.range])?;
-        let page = match answer.body {
-            ResponseBody::Listed(page) => page,
-            ResponseBody::Viewed(store) => {
-                let is_count = selection.is_plain_count();
-                let cost_bytes = if is_count { 0 } else { search_cost_bytes(&store, &selection.range) };
-                self.search(cost_bytes, until, move || store.page(&selection)).await?
-            }
-            _ => return Err(ApiError::misfit()),
-        };
-        let bytes = page.size_bytes();
-        self.room_for(bytes, until).await?;
-        Ok(offload(self.tenant(), bytes, move || keys::list_response(answer.header, &page)).await)
-    }
-
-    /// Removes all keys of a range.
-    ///
-    /// # Errors
-    /// A broken limit, no range, or any of [`lograft_node::RequestError`].
-    pub async fn delete_range(
-        &self,
-        mut delete: v1::DeleteRangeRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::DeleteRangeResponse, ApiError> {
-        let span = span("DeleteRange", delete.prefix.len() + delete.prefix_bytes.len());
-        let limit = std::mem::take(&mut delete.limit);
-        let (mut txn, once) = txn::delete_range_request(delete, self.limits())?;
-        let more = limit > 0 && self.shorten(&mut txn, once.as_ref(), limit, timeout).await?;
-        let (header, effect) =
-            self.carry_out(txn, once, Consistency::Linearizable, timeout).instrument(span).await?;
-        if limit > 0 && effect == Effect::Refused(Refusal::OtherRequest) {
-            // When it came first, other keys were the first ones.
-            return Err(ApiError::applied_in_part());
-        }
-        let response =
-            offload(self.tenant(), effect.size_bytes(), move || txn::delete_range_response(header, effect))
-                .await?;
-        Ok(v1::DeleteRangeResponse { more, ..response })
-    }
-
-    /// Ends the only range that a transaction deletes after its first `limit` keys, or before, if more would not fit into the
-    /// response. Returns whether there are more.
-    async fn shorten(
-        &self,
-        txn: &mut Txn,
-        once: Option<&Once>,
-        limit: u32,
-        timeout: Option<Duration>,
-    ) -> Result<bool, ApiError> {
-        let view = self.view(Consistency::Linearizable, timeout).await;
-        let (_, store) = view.map_err(ApiError::not_applied)?;
-        // Judged with the range as it was asked for: a refusal must not tell which keys there are.
-        if let Some(denial) = self.denial(&store, txn) {
-            let command = keys::marked(Command::Txn(txn.clone()), once.cloned());
-            return Err(self.refuse(denial, &command, timeout).await);
-        }
-        let Some(Op::DeleteRange { range, prev_kv }) = txn.success.first_mut() else { return Ok(false) };
-        let whole = range.clone();
-        let returns = *prev_kv;
-        let cost_bytes = search_cost_bytes(&store, &whole);
-        let next = move || {
-            let mut size_bytes = 0;
-            let is_next = |(place, (key, stored)): &(usize, (&[u8], &Versioned))| {
-                size_bytes += if returns { key.len() + stored.value.len() } else { 0 };
-                *place >= limit as usize || *place > 0 && size_bytes > MAX_RETURNED_BYTES
-            };
-            let (_, (key, _)) = store.range(&whole).enumerate().find(is_next)?;
-            Some(Bytes::copy_from_slice(key))
-        };
-        let until = self.deadline(timeout);
-        let _place = request_budget::for_list(self.tenant(), until).await?;
-        let Some(next) = self.search(cost_bytes, until, next).await? else { return Ok(false) };
-        range.end = Some(next);
-        Ok(true)
-    }
-
-    /// Carries out a transaction.
-    ///
-    /// # Errors
-    /// A broken limit, a key that would change twice, or any of [`lograft_node::RequestError`].
-    pub async fn txn(
-        &self,
-        txn: v1::TxnRequest,
-        timeout: Option<Duration>,
-    ) -> Result<v1::TxnResponse, ApiError> {
-        let (txn, once, consistency) = txn::txn_request(txn, self.limits())?;
-        let (header, effect) =
-            self.carry_out(txn, once, consistency, timeout).instrument(span("Txn", 0)).await?;
-        offload(self.tenant(), effect.size_bytes(), move || txn::txn_response(header, effect)).await
-    }
-
-    async fn carry_out(
-        &self,
-        txn: Txn,
-        once: Option<Once>,
-        consistency: Consistency,
-        timeout: Option<Duration>,
-    ) -> Result<(Header, Effect), ApiError> {
-        let until = self.deadline(timeout);
-        if txn.is_write() {
-            // The room comes first: a client that reads nothing may wait long for it, and others wait for the work.
-            self.room_for(txn.max_returned_bytes(self.limits().max_value_bytes), until).await?;
-            let work = self.admit(&txn, until).await?;
-            let timeout = Some(until.saturating_duration_since(Instant::now()));
-            let request = ClientRequest::Write(keys::marked(Command::Txn(txn), once));
-            let answer = work::after(work, self.write(request, timeout).await)?;
-            let ResponseBody::Applied(outcome) = answer.body else { return Err(ApiError::misfit()) };
-            return Ok((answer.header, outcome.effect));
-        }
-        let _place = request_budget::for_list(self.tenant(), until).await?;
-        let (header, store) = self.view(consistency, timeout).await?;
-        let guard = store.guard().map(AsRef::as_ref);
-        self.permit(guard, |access, user| access.lacks_for_txn(user, &txn, level::RIGHTS))?;
-        let user = self.user(guard)?;
-        let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
-        let effect = self.search(cost_bytes, until, move || store.read(user.as_deref(), &txn)).await?;
-        self.room_for(effect.size_bytes(), until).await?;
-        Ok((header, effect))
     }
 
     /// Looks for something in a state, on behalf of the caller. It costs as much as handling this many bytes, and begins by

@@ -1,19 +1,26 @@
 //! Transactions and deleted ranges: their checks, and conversion between wire and domain.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use lograft_kv::{
-    Compare, Compared, Effect, KeyValue, Once, Op, OpEffect, Operand, Ordering, Selection, Txn, TxnEffect,
+    Command, Compare, Compared, Effect, KeyValue, MAX_RETURNED_BYTES, Once, Op, OpEffect, Operand, Ordering,
+    Refusal, Selection, Txn, TxnEffect, Versioned,
 };
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
-use lograft_node::{Consistency, Header};
-use lograft_types::{LeaseId, Revision};
+use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
+use lograft_types::{LeaseId, Revision, level};
+use tokio::time::Instant;
+use tracing::Instrument;
 
 use super::check::{self, Invalid};
 use super::convert::header;
 use super::error::ApiError;
 use super::keys::{self, key_value};
 use super::lease::lease_id;
+use super::{Api, offload, search_cost_bytes, span, work};
 use crate::proto::v1;
+use crate::request_budget;
 
 /// The most comparisons and operations of a transaction, those inside it included.
 ///
@@ -27,6 +34,113 @@ const MAX_DEPTH: usize = 4;
 ///
 /// As much as a single value may have: no node would take a larger entry from its leader.
 const MAX_BYTES: usize = LARGEST_VALUE_BYTES;
+
+impl Api {
+    /// Removes all keys of a range.
+    ///
+    /// # Errors
+    /// A broken limit, no range, or any of [`lograft_node::RequestError`].
+    pub async fn delete_range(
+        &self,
+        mut delete: v1::DeleteRangeRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::DeleteRangeResponse, ApiError> {
+        let span = span("DeleteRange", delete.prefix.len() + delete.prefix_bytes.len());
+        let limit = std::mem::take(&mut delete.limit);
+        let (mut txn, once) = delete_range_request(delete, self.limits())?;
+        let more = limit > 0 && self.shorten(&mut txn, once.as_ref(), limit, timeout).await?;
+        let (header, effect) =
+            self.carry_out(txn, once, Consistency::Linearizable, timeout).instrument(span).await?;
+        if limit > 0 && effect == Effect::Refused(Refusal::OtherRequest) {
+            // When it came first, other keys were the first ones.
+            return Err(ApiError::applied_in_part());
+        }
+        let response =
+            offload(self.tenant(), effect.size_bytes(), move || delete_range_response(header, effect))
+                .await?;
+        Ok(v1::DeleteRangeResponse { more, ..response })
+    }
+
+    /// Ends the only range that a transaction deletes after its first `limit` keys, or before, if more would not fit into the
+    /// response. Returns whether there are more.
+    async fn shorten(
+        &self,
+        txn: &mut Txn,
+        once: Option<&Once>,
+        limit: u32,
+        timeout: Option<Duration>,
+    ) -> Result<bool, ApiError> {
+        let view = self.view(Consistency::Linearizable, timeout).await;
+        let (_, store) = view.map_err(ApiError::not_applied)?;
+        // Judged with the range as it was asked for: a refusal must not tell which keys there are.
+        if let Some(denial) = self.denial(&store, txn) {
+            let command = keys::marked(Command::Txn(txn.clone()), once.cloned());
+            return Err(self.refuse(denial, &command, timeout).await);
+        }
+        let Some(Op::DeleteRange { range, prev_kv }) = txn.success.first_mut() else { return Ok(false) };
+        let whole = range.clone();
+        let returns = *prev_kv;
+        let cost_bytes = search_cost_bytes(&store, &whole);
+        let next = move || {
+            let mut size_bytes = 0;
+            let is_next = |(place, (key, stored)): &(usize, (&[u8], &Versioned))| {
+                size_bytes += if returns { key.len() + stored.value.len() } else { 0 };
+                *place >= limit as usize || *place > 0 && size_bytes > MAX_RETURNED_BYTES
+            };
+            let (_, (key, _)) = store.range(&whole).enumerate().find(is_next)?;
+            Some(Bytes::copy_from_slice(key))
+        };
+        let until = self.deadline(timeout);
+        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let Some(next) = self.search(cost_bytes, until, next).await? else { return Ok(false) };
+        range.end = Some(next);
+        Ok(true)
+    }
+
+    /// Carries out a transaction.
+    ///
+    /// # Errors
+    /// A broken limit, a key that would change twice, or any of [`lograft_node::RequestError`].
+    pub async fn txn(
+        &self,
+        txn: v1::TxnRequest,
+        timeout: Option<Duration>,
+    ) -> Result<v1::TxnResponse, ApiError> {
+        let (txn, once, consistency) = txn_request(txn, self.limits())?;
+        let (header, effect) =
+            self.carry_out(txn, once, consistency, timeout).instrument(span("Txn", 0)).await?;
+        offload(self.tenant(), effect.size_bytes(), move || txn_response(header, effect)).await
+    }
+
+    async fn carry_out(
+        &self,
+        txn: Txn,
+        once: Option<Once>,
+        consistency: Consistency,
+        timeout: Option<Duration>,
+    ) -> Result<(Header, Effect), ApiError> {
+        let until = self.deadline(timeout);
+        if txn.is_write() {
+            // The room comes first: a client that reads nothing may wait long for it, and others wait for the work.
+            self.room_for(txn.max_returned_bytes(self.limits().max_value_bytes), until).await?;
+            let work = self.admit(&txn, until).await?;
+            let timeout = Some(until.saturating_duration_since(Instant::now()));
+            let request = ClientRequest::Write(keys::marked(Command::Txn(txn), once));
+            let answer = work::after(work, self.write(request, timeout).await)?;
+            let ResponseBody::Applied(outcome) = answer.body else { return Err(ApiError::misfit()) };
+            return Ok((answer.header, outcome.effect));
+        }
+        let _place = request_budget::for_list(self.tenant(), until).await?;
+        let (header, store) = self.view(consistency, timeout).await?;
+        let guard = store.guard().map(AsRef::as_ref);
+        self.permit(guard, |access, user| access.lacks_for_txn(user, &txn, level::RIGHTS))?;
+        let user = self.user(guard)?;
+        let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
+        let effect = self.search(cost_bytes, until, move || store.read(user.as_deref(), &txn)).await?;
+        self.room_for(effect.size_bytes(), until).await?;
+        Ok((header, effect))
+    }
+}
 
 /// Converts a Txn. Also returns its request's id, and how fresh its reads must be.
 ///
@@ -53,7 +167,7 @@ pub(crate) fn txn_request(
 ///
 /// # Errors
 /// [`Invalid`] if it breaks a limit, or has no range.
-pub(super) fn delete_range_request(
+fn delete_range_request(
     mut delete: v1::DeleteRangeRequest,
     limits: &Limits,
 ) -> Result<(Txn, Option<Once>), Invalid> {
@@ -211,7 +325,7 @@ fn without_condition(
 ///
 /// # Errors
 /// [`ApiError`] if the transaction was too large to be carried out, or the node's response does not fit.
-pub(super) fn txn_response(of: Header, effect: Effect) -> Result<v1::TxnResponse, ApiError> {
+fn txn_response(of: Header, effect: Effect) -> Result<v1::TxnResponse, ApiError> {
     Ok(v1::TxnResponse { header: Some(header(of)), ..results(txn_effect(effect)?) })
 }
 
@@ -219,7 +333,7 @@ pub(super) fn txn_response(of: Header, effect: Effect) -> Result<v1::TxnResponse
 ///
 /// # Errors
 /// As [`txn_response`].
-pub(super) fn delete_range_response(of: Header, effect: Effect) -> Result<v1::DeleteRangeResponse, ApiError> {
+fn delete_range_response(of: Header, effect: Effect) -> Result<v1::DeleteRangeResponse, ApiError> {
     match txn_effect(effect)?.effects.pop() {
         Some(OpEffect::RangeDeleted { deleted, prev }) => {
             Ok(v1::DeleteRangeResponse { header: Some(header(of)), ..range_deleted(deleted, &prev) })
