@@ -98,11 +98,15 @@ pub(super) fn decode<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
     A::decode(answer).map_err(|error| Error::Failed(unreadable(&error)))
 }
 
-/// The cluster of the node that has sent this response. The header is the first field of every response.
-pub(super) fn cluster_of(answer: &[u8]) -> Option<u64> {
+/// The header of an encoded response. It is the first field of every response.
+pub(super) fn header_of(answer: &[u8]) -> Option<v1::Header> {
     const HEADER: u8 = 1 << 3 | 2;
-    let header = v1::Header::decode_length_delimited(answer.strip_prefix(&[HEADER])?).ok()?;
-    Some(header.cluster_id).filter(|cluster| *cluster != 0)
+    v1::Header::decode_length_delimited(answer.strip_prefix(&[HEADER])?).ok()
+}
+
+/// The cluster of the node that has sent this response.
+pub(super) fn cluster_of(answer: &[u8]) -> Option<u64> {
+    Some(header_of(answer)?.cluster_id).filter(|cluster| *cluster != 0)
 }
 
 fn unreadable(error: &prost::DecodeError) -> String {

@@ -237,41 +237,6 @@ impl Client {
         self.read("/lograft.v1.Kv/List", &list).await
     }
 
-    /// Stores a value.
-    ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
-    pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
-        self.write("/lograft.v1.Kv/Set", set).await
-    }
-
-    /// Removes a key.
-    ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be removed.
-    pub async fn delete(&self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, Error> {
-        self.write("/lograft.v1.Kv/Delete", delete).await
-    }
-
-    /// Removes all keys of a range.
-    ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if they may or may not be removed.
-    pub async fn delete_range(
-        &self,
-        delete: v1::DeleteRangeRequest,
-    ) -> Result<v1::DeleteRangeResponse, Error> {
-        self.write("/lograft.v1.Kv/DeleteRange", delete).await
-    }
-
-    /// Carries out a transaction.
-    ///
-    /// # Errors
-    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
-    pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
-        self.write("/lograft.v1.Kv/Txn", txn).await
-    }
-
     /// Who may do what. Once rights are checked, only an operator may ask.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use prost::Message;
 use tokio::time::Instant;
 
-use super::call::{Call, cluster_of, decode};
+use super::call::{Call, cluster_of, decode, header_of};
 use super::endpoint::in_words;
 use super::error::Failure;
 use super::{Client, Error, Pauses, v1};
@@ -32,13 +32,9 @@ pub(super) trait Write: Send {
     }
 }
 
-/// The response to a write.
-pub(super) trait Written: Message + Default {
-    fn header(&self) -> Option<&v1::Header>;
-}
-
+/// Requests with an id.
 macro_rules! writes {
-    ($($request:ident: $response:ident),+) => {$(
+    ($($request:ident),+) => {$(
         impl Write for v1::$request {
             fn encoded(&self) -> Bytes {
                 self.encode_to_vec().into()
@@ -48,25 +44,14 @@ macro_rules! writes {
                 Some((&mut self.request_id, &mut self.issued_revision))
             }
         }
-
-        impl Written for v1::$response {
-            fn header(&self) -> Option<&v1::Header> {
-                self.header.as_ref()
-            }
-        }
     )+};
 }
 
-writes!(
-    SetRequest: SetResponse,
-    DeleteRequest: DeleteResponse,
-    DeleteRangeRequest: DeleteRangeResponse,
-    TxnRequest: TxnResponse
-);
+writes!(SetRequest, DeleteRequest, DeleteRangeRequest, TxnRequest);
 
 /// Requests without an id, which are sent once unless they name a lease.
 macro_rules! writes_once {
-    ($($request:ident: $response:ident, $names_a_lease:literal),+) => {$(
+    ($($request:ident: $names_a_lease:literal),+) => {$(
         impl Write for v1::$request {
             fn encoded(&self) -> Bytes {
                 self.encode_to_vec().into()
@@ -80,36 +65,66 @@ macro_rules! writes_once {
                 $names_a_lease
             }
         }
-
-        impl Written for v1::$response {
-            fn header(&self) -> Option<&v1::Header> {
-                self.header.as_ref()
-            }
-        }
     )+};
 }
 
 writes_once!(
-    ChangeAuthRequest: ChangeAuthResponse, false,
-    MemberChangeRequest: MemberChangeResponse, false,
-    GrantRequest: GrantResponse, true,
-    RevokeRequest: RevokeResponse, true
+    ChangeAuthRequest: false,
+    MemberChangeRequest: false,
+    GrantRequest: true,
+    RevokeRequest: true
 );
 
 /// Reads the response to a write. If that is not possible, nobody knows what the node has done.
-fn written<A: Written>(answer: Bytes) -> Result<A, Error> {
+fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
     decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}")))
 }
 
 impl Client {
+    /// Stores a value.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be stored.
+    pub async fn set(&self, set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
+        self.write("/lograft.v1.Kv/Set", set).await
+    }
+
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not be removed.
+    pub async fn delete(&self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, Error> {
+        self.write("/lograft.v1.Kv/Delete", delete).await
+    }
+
+    /// Removes all keys of a range.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if they may or may not be removed.
+    pub async fn delete_range(
+        &self,
+        delete: v1::DeleteRangeRequest,
+    ) -> Result<v1::DeleteRangeResponse, Error> {
+        self.write("/lograft.v1.Kv/DeleteRange", delete).await
+    }
+
+    /// Carries out a transaction.
+    ///
+    /// # Errors
+    /// See [`Error`]: [`Error::UnknownOutcome`] if it may or may not have taken effect.
+    pub async fn txn(&self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
+        self.write("/lograft.v1.Kv/Txn", txn).await
+    }
+
     /// Sends a write, again if its response is lost and it has an id. See [`super::Options::request_ids`].
-    pub(super) async fn write<A: Written>(
+    pub(super) async fn write<A: Message + Default>(
         &self,
         method: &'static str,
         mut message: impl Write,
     ) -> Result<A, Error> {
-        let answer: A = written(self.write_encoded(Call::unary(method), &mut message).await?)?;
-        let revision = answer.header().map_or(0, |header| header.revision);
+        let encoded = self.write_encoded(Call::unary(method), &mut message).await?;
+        let revision = header_of(&encoded).map_or(0, |header| header.revision);
+        let answer = written(encoded)?;
         self.heard.fetch_max(revision, Ordering::Relaxed);
         Ok(answer)
     }
@@ -123,93 +138,149 @@ impl Client {
     }
 
     async fn send_until_answered(&self, call: Call<Bytes>, message: &mut dyn Write) -> Result<Bytes, Error> {
-        let (begun, deadline) = (Instant::now(), self.deadline());
-        let (mut is_repeatable, mut is_marked_here) = (message.names_a_lease(), false);
-        let heard = self.heard.load(Ordering::Relaxed);
-        if let Some((id, _)) = message.mark() {
-            if id.is_empty() && self.request_ids {
-                is_marked_here = true;
-                *id = format!("{:032x}", rand::random::<u128>());
-            }
-            is_repeatable = !id.is_empty();
-        }
+        let deadline = self.deadline();
+        let mut attempts = Attempts::new(self, message, deadline);
         let connect = |at: usize| {
             let connected = async move { self.endpoints[at].channel(deadline).await };
             connected.map_err(Failure::NotConnected).boxed()
         };
         let mut unsent = Vec::new();
-        let (mut pauses, mut refusal) = (Pauses::new(deadline), None);
-        // An attempt may have been applied.
-        let mut unknown = None;
-        let mut patience = FIRST_PATIENCE;
         // If the connection is lost before the write is sent, connect again. That may happen repeatedly, so there is a
         // limit.
         while unsent.len() < 2 * self.endpoints.len() {
             let (at, channel) = match self.race(deadline, connect).await {
                 Ok(connected) => connected,
                 // The node that refused it may be restarting, and so may the one that did not respond.
-                Err(_) if (refusal.is_some() || unknown.is_some()) && pauses.next().await => continue,
-                Err(failures) => {
-                    // If no time was left to connect again, the refusal says what happened.
-                    let refusal = refusal.filter(|_| failures.is_empty());
-                    return Err(unknown.or(refusal).unwrap_or_else(|| Error::of_unsent_write(&failures)));
-                }
+                Err(_) if attempts.was_sent() && attempts.pauses.next().await => continue,
+                Err(failures) => return Err(attempts.into_error(&failures)),
             };
-            let until = if is_repeatable { deadline.min(Instant::now() + patience) } else { deadline };
             let address = self.endpoints[at].address();
-            let failure = match self.call(at, channel, call, message.encoded(), until).await {
+            let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
+            match self.call(at, channel, call, encoded, until).await {
                 Ok(answer) => {
                     self.remember_cluster(at, cluster_of(&answer));
                     return Ok(answer);
                 }
-                Err(failure) => failure,
-            };
-            if let Failure::NotConnected(_) = failure {
-                unsent.push((address, failure));
-                continue;
-            }
-            if is_marked_here
-                && unknown.is_none()
-                && failure.needs_upgrade()
-                && let Some((id, issued)) = message.mark()
-            {
-                // Some members do not know such ids yet: then the write is sent once, as before they existed.
-                id.clear();
-                *issued = 0;
-                (is_repeatable, is_marked_here) = (false, false);
-                continue;
-            }
-            let error = Error::of_write(address, &failure);
-            // It was not applied, and never will be.
-            if failure.is_for_now() && pauses.has_time() {
-                refusal = Some(error);
-                self.leave(at);
-                pauses.next().await;
-                continue;
-            }
-            match error {
-                Error::UnknownOutcome(why) if is_repeatable && !failure.is_final() && pauses.has_time() => {
-                    // Only what comes again can be too old. What this client has heard may be: it may have been idle.
-                    if let Some((_, issued)) = message.mark().filter(|_| is_marked_here) {
-                        *issued = heard;
-                    }
-                    (self.tell)(&format!("{why}: sending it again"));
-                    unknown = Some(Error::UnknownOutcome(why));
-                    patience *= 2;
+                Err(failure @ Failure::NotConnected(_)) => unsent.push((address, failure)),
+                Err(failure) if failure.needs_upgrade() && attempts.may_drop_id() => attempts.drop_id(),
+                Err(failure) => {
+                    attempts.record(address, &failure)?;
                     self.leave(at);
-                    pauses.next().await;
+                    attempts.pauses.next().await;
                 }
-                // That says nothing about the attempts before this one.
-                Error::Failed(_) | Error::Denied(_) | Error::Invalid(_) if unknown.is_some() => break,
-                // The node tells only how long it had for this attempt.
-                Error::Failed(why) if refusal.is_some() => {
-                    let all = in_words(begun.elapsed());
-                    return Err(Error::Failed(format!("{why} (the last of several attempts in {all})")));
-                }
-                error => return Err(error),
             }
         }
-        Err(unknown.unwrap_or_else(|| Error::of_unsent_write(&unsent)))
+        Err(attempts.into_error(&unsent))
+    }
+}
+
+/// One write, and what the attempts to send it have shown. It decides whether there is another attempt, and which error
+/// is true of all of them.
+struct Attempts<'a> {
+    message: &'a mut dyn Write,
+    /// The cluster applies it once, however often it arrives.
+    is_repeatable: bool,
+    /// This client has chosen its id, not the caller.
+    is_marked_here: bool,
+    /// The newest revision that this client knew before the first attempt.
+    heard: u64,
+    begun: Instant,
+    pauses: Pauses,
+    /// How long the next attempt may take, if another one can follow.
+    patience: Duration,
+    /// The error of the last attempt that was refused for now.
+    refusal: Option<Error>,
+    /// The error of the last attempt that may have been applied.
+    unknown: Option<Error>,
+    tell: fn(&str),
+}
+
+impl<'a> Attempts<'a> {
+    /// Gives the write an id, if it takes one and has none.
+    fn new(client: &Client, message: &'a mut dyn Write, deadline: Instant) -> Self {
+        let (mut is_repeatable, mut is_marked_here) = (message.names_a_lease(), false);
+        if let Some((id, _)) = message.mark() {
+            if id.is_empty() && client.request_ids {
+                is_marked_here = true;
+                *id = format!("{:032x}", rand::random::<u128>());
+            }
+            is_repeatable = !id.is_empty();
+        }
+        Self {
+            message,
+            is_repeatable,
+            is_marked_here,
+            heard: client.heard.load(Ordering::Relaxed),
+            begun: Instant::now(),
+            pauses: Pauses::new(deadline),
+            patience: FIRST_PATIENCE,
+            refusal: None,
+            unknown: None,
+            tell: client.tell,
+        }
+    }
+
+    fn was_sent(&self) -> bool {
+        self.refusal.is_some() || self.unknown.is_some()
+    }
+
+    /// When the next attempt is given up.
+    fn next_deadline(&self) -> Instant {
+        let deadline = self.pauses.deadline;
+        if self.is_repeatable { deadline.min(Instant::now() + self.patience) } else { deadline }
+    }
+
+    /// Whether neither the caller nor an earlier attempt relies on the id.
+    fn may_drop_id(&self) -> bool {
+        self.is_marked_here && self.unknown.is_none()
+    }
+
+    /// Some members do not know ids yet: then the write is sent once, as before they existed.
+    fn drop_id(&mut self) {
+        if let Some((id, issued)) = self.message.mark() {
+            id.clear();
+            *issued = 0;
+        }
+        (self.is_repeatable, self.is_marked_here) = (false, false);
+    }
+
+    /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.
+    fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
+        let has_time = self.pauses.has_time();
+        match Error::of_write(address, failure) {
+            // It was not applied, and never will be.
+            error if failure.is_for_now() && has_time => self.refusal = Some(error),
+            // The cluster will recognize it if it was applied.
+            Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
+                // Only what comes again can be too old. What this client has heard may be: it may have been idle.
+                if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
+                    *issued = self.heard;
+                }
+                (self.tell)(&format!("{why}: sending it again"));
+                self.unknown = Some(Error::UnknownOutcome(why));
+                self.patience *= 2;
+            }
+            // That says nothing about the attempts before this one.
+            Error::Failed(_) | Error::Denied(_) | Error::Invalid(_)
+                if let Some(unknown) = self.unknown.take() =>
+            {
+                return Err(unknown);
+            }
+            // The node tells only how long it had for this attempt.
+            Error::Failed(why) if self.refusal.is_some() => {
+                let all = in_words(self.begun.elapsed());
+                return Err(Error::Failed(format!("{why} (the last of several attempts in {all})")));
+            }
+            error => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// The error of the write, if the next attempt could not be sent to any of these endpoints.
+    fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
+        // If no time was left to connect again, the refusal says what happened.
+        let refusal = self.refusal.filter(|_| unsent.is_empty());
+        self.unknown.or(refusal).unwrap_or_else(|| Error::of_unsent_write(unsent))
     }
 }
 
