@@ -33,10 +33,7 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
     match cli.verb {
         Verb::Serve(args) | Verb::Config(args) => serve(&args),
         Verb::Cluster(args) => cluster(&args),
-        Verb::Get(args) => client(&args.client),
-        Verb::Set(args) => client(&args.client),
-        Verb::Del(args) => client(&args.client),
-        Verb::List(args) => client(&args.client),
+        Verb::Key(verb) => client(verb.client()),
         Verb::Status(args) | Verb::Health(args) => client(&args.client),
         Verb::Top(args) => client(&args.client),
         Verb::Bench(args) => {

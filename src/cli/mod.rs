@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use lograft_cli::command_line::{self, Cli, Verb};
 pub use lograft_cli::exit::{Code, Failure};
 use lograft_cli::{
-    auth, cert, color, docs, exit, keys, lease, lock, member, output, render, top, txn, verbs, watch,
+    auth, cert, color, docs, exit, lease, lock, member, output, render, top, txn, verbs, watch,
 };
 
 /// Runs the program with the process's arguments.
@@ -52,10 +52,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Serve(args) => serve::run(&args, color::on_stderr(cli.color)),
         Verb::Config(args) => serve::print_config(&args),
         Verb::Cluster(args) => cluster::run(&args),
-        Verb::Get(args) => keys::get(&args),
-        Verb::Set(args) => keys::set(&args),
-        Verb::Del(args) => keys::del(&args),
-        Verb::List(args) => keys::list(&args),
+        Verb::Key(verb) => verb.run(),
         Verb::Txn(args) => txn::run(&args),
         Verb::Watch(args) => watch::watch(&args),
         Verb::Lease(args) => lease::run_verb(&args),

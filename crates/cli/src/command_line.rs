@@ -29,7 +29,7 @@ use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, Sta
 
 use super::auth::{AUTH_NOTES, AuthArgs, RoleArgs, TokenArgs, UserArgs};
 use super::cert::{CERT_NOTES, CertArgs};
-use super::keys::{DelArgs, GetArgs, LIST_NOTES, ListArgs, SET_NOTES, SetArgs};
+use super::keys::KeyVerb;
 use super::lease::{LEASE_NOTES, LeaseArgs};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
 use super::member::{MEMBER_NOTES, MemberArgs};
@@ -173,18 +173,8 @@ pub enum Verb {
     Serve(ServeArgs),
     /// Run a cluster on this machine: one process per node, events on stdout
     Cluster(ClusterArgs),
-    /// Read a key: prints the key, then the value; nothing if the key does not exist
-    #[command(after_help = EXIT_CODES)]
-    Get(GetArgs),
-    /// Store a value; prints OK once a majority has it on disk
-    #[command(after_help = SET_NOTES, visible_alias = "put")]
-    Set(SetArgs),
-    /// Delete a key, or all with a prefix; prints how many were deleted
-    #[command(after_help = EXIT_CODES, visible_alias = "rm")]
-    Del(DelArgs),
-    /// Read keys, in bytewise order unless another one is requested
-    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"))]
-    List(ListArgs),
+    #[command(flatten)]
+    Key(KeyVerb),
     /// Carry out several operations at once, if some comparisons hold
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
@@ -421,19 +411,29 @@ mod tests {
         command().debug_assert();
     }
 
+    #[test]
+    fn the_help_lists_the_verbs_for_keys_among_the_others() {
+        let help = command().render_long_help().to_string();
+        assert!(help.starts_with("A Raft-replicated key-value node"), "{help}");
+        let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+        let verbs: Vec<_> = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+        let verbs: Vec<_> = verbs.into_iter().filter(|verb| !verb.is_empty()).take(7).collect();
+        assert_eq!(verbs, ["serve", "cluster", "get", "set", "del", "list", "txn"]);
+    }
+
     fn read(arguments: &[&str]) -> Result<Cli, clap::Error> {
         parse([&["lograft"], arguments].concat(), ColorChoice::Never)
     }
 
     fn endpoints(cli: Cli) -> Vec<String> {
-        let Verb::Get(args) = cli.verb else { panic!("a get") };
+        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
         args.client.endpoints.urls().iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn the_flags_of_the_client_verbs_may_come_before_the_verb() {
         let cli = read(&["--endpoints", "a:1", "-w", "json", "--command-timeout", "7s", "get", "k"]).unwrap();
-        let Verb::Get(args) = &cli.verb else { panic!("a get") };
+        let Verb::Key(KeyVerb::Get(args)) = &cli.verb else { panic!("a get") };
         assert_eq!((args.client.write_out, args.client.patience()), (Format::Json, Duration::from_secs(7)));
         assert_eq!(endpoints(cli), ["http://a:1"]);
         assert_eq!(endpoints(read(&["get", "k", "--endpoints", "b:2"]).unwrap()), ["http://b:2"]);
@@ -502,8 +502,8 @@ mod tests {
 
     #[test]
     fn verbs_have_the_names_that_others_use_and_help_takes_a_verb() {
-        assert!(matches!(read(&["put", "k", "v"]).unwrap().verb, Verb::Set(_)));
-        assert!(matches!(read(&["rm", "k"]).unwrap().verb, Verb::Del(_)));
+        assert!(matches!(read(&["put", "k", "v"]).unwrap().verb, Verb::Key(KeyVerb::Set(_))));
+        assert!(matches!(read(&["rm", "k"]).unwrap().verb, Verb::Key(KeyVerb::Del(_))));
         let help = read(&["help", "serve"]).unwrap_err();
         assert!(help.kind() == ErrorKind::DisplayHelp && help.to_string().contains("--data-dir"), "{help}");
     }
@@ -511,14 +511,14 @@ mod tests {
     #[test]
     fn a_value_may_begin_with_a_dash_after_two_of_them() {
         let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
-        let Verb::Set(args) = cli.verb else { panic!("a set") };
+        let Verb::Key(KeyVerb::Set(args)) = cli.verb else { panic!("a set") };
         assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));
     }
 
     #[test]
     fn endpoints_are_a_list() {
         let cli = Cli::try_parse_from(["lograft", "get", "k", "--endpoints", "a:1,http://b:2"]).unwrap();
-        let Verb::Get(args) = cli.verb else { panic!("a get") };
+        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
     }

@@ -6,16 +6,55 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValueParser};
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 
-use super::args::{ClientArgs, Format};
+use super::args::{ClientArgs, EXIT_CODES, Format};
 use super::exit::{Code, Failure, say};
 use super::verbs::{INTERRUPTED_WRITE, client, input, run};
 use super::{output, render};
 use lograft_client::v1::list_request::Sort;
 use lograft_client::{Error, v1};
 
-pub const SET_NOTES: &str = "\
+/// The verbs for keys. On the command line they stand among the others.
+#[derive(Debug, Subcommand)]
+pub enum KeyVerb {
+    /// Read a key: prints the key, then the value; nothing if the key does not exist
+    #[command(after_help = EXIT_CODES)]
+    Get(GetArgs),
+    /// Store a value; prints OK once a majority has it on disk
+    #[command(after_help = SET_NOTES, visible_alias = "put")]
+    Set(SetArgs),
+    /// Delete a key, or all with a prefix; prints how many were deleted
+    #[command(after_help = EXIT_CODES, visible_alias = "rm")]
+    Del(DelArgs),
+    /// Read keys, in bytewise order unless another one is requested
+    #[command(after_help = format!("{LIST_NOTES}\n\n{EXIT_CODES}"))]
+    List(ListArgs),
+}
+
+impl KeyVerb {
+    /// Runs the verb.
+    pub fn run(&self) -> Result<(), Failure> {
+        match self {
+            Self::Get(args) => get(args),
+            Self::Set(args) => set(args),
+            Self::Del(args) => del(args),
+            Self::List(args) => list(args),
+        }
+    }
+
+    /// The flags that all client verbs have.
+    pub fn client(&self) -> &ClientArgs {
+        match self {
+            Self::Get(args) => &args.client,
+            Self::Set(args) => &args.client,
+            Self::Del(args) => &args.client,
+            Self::List(args) => &args.client,
+        }
+    }
+}
+
+const SET_NOTES: &str = "\
 Examples:
   lograft set greeting hello
   lograft set answer -- -42                      store a value that begins with a dash
@@ -27,7 +66,7 @@ Examples:
 If the response is lost, the write is sent again, and stored once. If no response comes in time, the exit code is 1
 and stderr says \"outcome unknown\". With --request-id, you can then send it again yourself.";
 
-pub const LIST_NOTES: &str = "\
+const LIST_NOTES: &str = "\
 Examples:
   lograft list --prefix job/ --keys-only                 the keys that begin with job/
   lograft list --start 2026-01 --end 2026-04             the keys in between
@@ -184,7 +223,7 @@ const AT_ONCE: u32 = 50_000;
 const SMALL_PAGE: u64 = 100;
 
 /// Reads a key.
-pub fn get(args: &GetArgs) -> Result<(), Failure> {
+fn get(args: &GetArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let key_bytes = bytes(&args.key);
     let request = v1::GetRequest { key_bytes, serializable: args.serializable, ..Default::default() };
@@ -204,7 +243,7 @@ pub fn get(args: &GetArgs) -> Result<(), Failure> {
 }
 
 /// Stores a value.
-pub fn set(args: &SetArgs) -> Result<(), Failure> {
+fn set(args: &SetArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let value = match (args.value.as_deref(), &args.value_file) {
         _ if args.keep_value => Vec::new(),
@@ -237,7 +276,7 @@ pub fn set(args: &SetArgs) -> Result<(), Failure> {
 }
 
 /// Deletes a key, or all with a prefix.
-pub fn del(args: &DelArgs) -> Result<(), Failure> {
+fn del(args: &DelArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let Some(key) = &args.key else {
         let prefix_bytes = args.prefix.as_deref().map(bytes).unwrap_or_default();
@@ -296,7 +335,7 @@ pub fn del(args: &DelArgs) -> Result<(), Failure> {
 }
 
 /// Reads keys in order, page by page.
-pub fn list(args: &ListArgs) -> Result<(), Failure> {
+fn list(args: &ListArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     run(
         async {
