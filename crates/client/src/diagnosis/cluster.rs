@@ -243,6 +243,15 @@ impl<'a> Cluster<'a> {
         status: &v1::StatusResponse,
         leader: Option<(u64, u64)>,
     ) -> Vec<Finding> {
+        let mut findings = self.of_reach(member);
+        findings.extend(self.of_following(member, status, leader));
+        findings.extend(Self::of_machine(&member.name, status));
+        findings.extend(self.of_progress(member, status));
+        findings.into_iter().map(|finding| finding.of(&member.name)).collect()
+    }
+
+    /// Where a member that runs answers, and where it does not.
+    fn of_reach(&self, member: &v1::Member) -> Vec<Finding> {
         let name = &member.name;
         let mut findings = Vec::new();
         match self.answers.iter().find(|(_, status)| node_id(status) == member.id) {
@@ -269,9 +278,20 @@ impl<'a> Cluster<'a> {
             let grade = if asked.is_named || has_expired { Grade::Wrong } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text });
         }
+        findings
+    }
+
+    /// Whether a member that runs follows the leader.
+    fn of_following(
+        &self,
+        member: &v1::Member,
+        status: &v1::StatusResponse,
+        leader: Option<(u64, u64)>,
+    ) -> Option<Finding> {
+        let name = &member.name;
         match leader {
             // Nobody obeys the copy, and it needs no advice but to go.
-            _ if !self.copy_urls(member.id).is_empty() => {}
+            _ if !self.copy_urls(member.id).is_empty() => None,
             Some((leader, term)) if status.leader_id != leader => {
                 let leader = self.name(leader);
                 let knows = match status.leader_id {
@@ -279,16 +299,21 @@ impl<'a> Cluster<'a> {
                     other => format!("still follows {} as its leader", self.name(other)),
                 };
                 let reasons = [self.between(name, &leader), self.between(&leader, name)];
-                findings.push(Finding::wrong(format!(
+                Some(Finding::wrong(format!(
                     "{name} {knows}, so it takes no writes: {leader} leads in term {term}, and both must reach each other at \
                      their peer ports: look at the addresses, the network and the certificates between them, and at the log of \
                      {name}{}{}",
                     in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
                     see(NO_LEADER)
-                )));
+                )))
             }
-            _ => findings.extend(self.of_address(member)),
+            _ => self.of_address(member),
         }
+    }
+
+    /// What a node says about its own disk and settings.
+    fn of_machine(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
+        let mut findings = Vec::new();
         if status.disk_full {
             findings.push(Finding::wrong(format!(
                 "the disk of {name} is full, or its data directory cannot be written: make room on the disk, but not in \
@@ -310,6 +335,13 @@ impl<'a> Cluster<'a> {
                 see(DISK_SLOW)
             )));
         }
+        findings
+    }
+
+    /// How far a member that runs lags, and when a learner gets its vote.
+    fn of_progress(&self, member: &v1::Member, status: &v1::StatusResponse) -> Vec<Finding> {
+        let name = &member.name;
+        let mut findings = Vec::new();
         let committed = self.statuses().map(|status| status.commit_index).max().unwrap_or_default();
         let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
         if lag > FAR_BEHIND {
@@ -331,7 +363,7 @@ impl<'a> Cluster<'a> {
                 Finding::warning(text + "; if that takes long, the log of the leader says why")
             });
         }
-        findings.into_iter().map(|finding| finding.of(name)).collect()
+        findings
     }
 
     /// What one member got instead of the status of another one, and where it asked.

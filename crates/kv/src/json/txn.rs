@@ -274,22 +274,13 @@ pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
     }
 }
 
-/// Every field that an operation does not have is an error: a reader that ignored it would do something else than its
-/// writer meant.
-fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
-    let command =
-        [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
-    let command = command.ok_or_else(|| unknown(&raw.command.0))?;
-    let missing = |field| CommandError::Missing { command, field };
-    let key = bytes_of(command, "key", raw.key, raw.key64)?;
-    let value = bytes_of(command, "value", raw.value, raw.value64)?;
-    let start = bytes_of(command, "start", raw.start, raw.start64)?;
-    let end = bytes_of(command, "end", raw.end, raw.end64)?;
+/// The first field that is given and does not belong to the operation `command`.
+fn foreign_field(raw: &RawOp<'_>, command: &str) -> Option<&'static str> {
     let given = [
-        ("key", key.is_some(), [SET, DELETE, GET].as_slice()),
-        ("value", value.is_some(), &[SET]),
-        ("start", start.is_some(), &[DELETE_RANGE, LIST]),
-        ("end", end.is_some(), &[DELETE_RANGE, LIST]),
+        ("key", raw.key.is_some() || raw.key64.is_some(), [SET, DELETE, GET].as_slice()),
+        ("value", raw.value.is_some() || raw.value64.is_some(), &[SET]),
+        ("start", raw.start.is_some() || raw.start64.is_some(), &[DELETE_RANGE, LIST]),
+        ("end", raw.end.is_some() || raw.end64.is_some(), &[DELETE_RANGE, LIST]),
         ("limit", raw.limit.is_some(), &[LIST]),
         ("max_bytes", raw.max_bytes.is_some(), &[LIST]),
         ("min_create_revision", raw.min_create_revision.is_some(), &[LIST]),
@@ -312,7 +303,22 @@ fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
         ("request_id", raw.request_id.is_some(), &[]),
         ("issued_revision", raw.issued_revision.is_some(), &[]),
     ];
-    if let Some((field, ..)) = given.iter().find(|(_, is_given, of)| *is_given && !of.contains(&command)) {
+    given.iter().find(|(_, is_given, of)| *is_given && !of.contains(&command)).map(|(field, ..)| *field)
+}
+
+/// Every field that an operation does not have is an error: a reader that ignored it would do something else than its
+/// writer meant.
+fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
+    let command =
+        [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
+    let command = command.ok_or_else(|| unknown(&raw.command.0))?;
+    let missing = |field| CommandError::Missing { command, field };
+    let foreign = foreign_field(&raw, command);
+    let key = bytes_of(command, "key", raw.key, raw.key64)?;
+    let value = bytes_of(command, "value", raw.value, raw.value64)?;
+    let start = bytes_of(command, "start", raw.start, raw.start64)?;
+    let end = bytes_of(command, "end", raw.end, raw.end64)?;
+    if let Some(field) = foreign {
         return Err(CommandError::Unexpected { command, field });
     }
     let key = || match &key {
