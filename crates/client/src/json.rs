@@ -32,8 +32,6 @@ mod generated {
 }
 
 #[cfg(test)]
-mod oracle;
-#[cfg(test)]
 mod tests;
 
 /// An id as text.

@@ -37,9 +37,6 @@ mod call;
 #[doc(hidden)]
 #[allow(missing_docs, reason = "only the program uses it")]
 pub mod diagnosis;
-#[doc(hidden)]
-#[allow(missing_docs, reason = "only the program uses them")]
-pub mod documents;
 mod duration;
 mod endpoint;
 mod error;

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 
 use super::*;
 
-pub(super) const HEADER: Option<v1::Header> =
+const HEADER: Option<v1::Header> =
     Some(v1::Header { cluster_id: u64::MAX, node_id: 2, term: 3, revision: 4 });
 
 /// In the expected text, these words stand for the documents of [`HEADER`], [`kv`] and [`binary_kv`].
@@ -24,11 +24,11 @@ fn assert_written(document: &impl Serialize, expected: &str) {
     assert_eq!(serde_json::to_string(document).unwrap(), expected);
 }
 
-pub(super) fn kv() -> v1::KeyValue {
+fn kv() -> v1::KeyValue {
     v1::KeyValue { key: "a".into(), create_revision: 1, mod_revision: 2, version: 3, ..Default::default() }
 }
 
-pub(super) fn binary_kv() -> v1::KeyValue {
+fn binary_kv() -> v1::KeyValue {
     let (key_bytes, value_bytes) = (Bytes::from_static(b"\xff"), Bytes::from_static(b"\xfe"));
     v1::KeyValue { key: String::new(), key_bytes, value_bytes, lease: 7, ..kv() }
 }
@@ -65,7 +65,7 @@ fn a_list_has_values_unless_only_keys_were_asked_for() {
     );
 }
 
-pub(super) fn txn() -> v1::TxnResponse {
+fn txn() -> v1::TxnResponse {
     use v1::op_result::Result;
     let results = [
         Result::Set(Default::default()),
@@ -89,7 +89,7 @@ fn the_results_of_a_transaction_are_named_by_their_operations() {
     );
 }
 
-pub(super) fn watch() -> v1::WatchResponse {
+fn watch() -> v1::WatchResponse {
     let events = vec![
         v1::Event { r#type: v1::event::Type::Set.into(), kv: Some(kv()), prev_kv: None },
         v1::Event { r#type: v1::event::Type::Delete.into(), kv: Some(kv()), prev_kv: Some(kv()) },
@@ -112,7 +112,7 @@ fn a_deleted_key_has_no_value_but_had_one() {
     );
 }
 
-pub(super) fn leases() -> v1::LeaseListResponse {
+fn leases() -> v1::LeaseListResponse {
     let lease = v1::LeaseInfo { id: 7, ttl_ms: 9, owner: "ann".into(), name: "job".into(), granted_s: 5 };
     v1::LeaseListResponse { header: HEADER, leases: vec![lease, Default::default()], more: false }
 }
@@ -137,7 +137,7 @@ fn the_id_of_a_lease_is_text() {
     );
 }
 
-pub(super) fn members() -> Vec<v1::Member> {
+fn members() -> Vec<v1::Member> {
     let (waits_for, copy_urls) = ("w".into(), vec!["c".into()]);
     vec![v1::Member { id: 2, incarnation: 8, waits_for, copy_urls, ..Default::default() }, Default::default()]
 }
@@ -166,7 +166,7 @@ fn an_unknown_leader_is_absent() {
     );
 }
 
-pub(super) fn status() -> v1::StatusResponse {
+fn status() -> v1::StatusResponse {
     let latency = |stage: &str, p99_us| v1::StageLatency { stage: stage.into(), p99_us };
     let port = v1::PortStatus { of: "peers".into(), tls: true, certificate_expires: 5 };
     v1::StatusResponse {
@@ -197,7 +197,7 @@ fn a_status_has_its_latencies_by_stage() {
     );
 }
 
-pub(super) fn auth() -> v1::ShowAuthResponse {
+fn auth() -> v1::ShowAuthResponse {
     let binary =
         v1::KeyRight { prefix_bytes: Bytes::from_static(b"\xff"), write: true, ..Default::default() };
     let quota = Some(v1::Resources { keys: 1, ..Default::default() });
