@@ -81,6 +81,23 @@ fn the_tests_that_hold_the_promises_of_security_exist() {
 }
 
 #[test]
+fn the_functions_that_the_tour_of_the_code_names_are_where_it_says() {
+    let tour = fs::read_to_string("docs/TOUR.md").expect("it is there");
+    let links = tour.split("[`").skip(1).map(|rest| {
+        let (name, rest) = rest.split_once("`](../").expect("a link into the source");
+        (name, rest.split_once(')').expect("its end").0)
+    });
+    let links: Vec<_> = links.collect();
+    assert!(links.len() > 30, "{links:?}");
+    for (name, path) in links {
+        let source = fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"));
+        let (owner, function) = name.split_once("::").unwrap_or(("", name));
+        let is_there = ['(', '<'].iter().any(|next| source.contains(&format!("fn {function}{next}")));
+        assert!(is_there && source.contains(owner), "{path} has no {name}");
+    }
+}
+
+#[test]
 fn planted_breaches_are_found_with_their_line() {
     let text = format!("fine\nsee {}alice\n{}", MACHINE_PATHS[0], "x".repeat(MAX_DOC_COLUMNS + 1));
     let texts = [("a.md".to_owned(), text)];
