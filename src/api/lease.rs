@@ -96,6 +96,9 @@ impl Api {
             if known_user(&store).is_some() && !has_lease(&store, lease) {
                 return Err(ApiError::refused(&Refusal::NoLease(lease)));
             }
+            if self.may_not_grant() && store.count_attached(lease) > 0 {
+                return Err(self.lacks_keys_of_lease().not_applied());
+            }
         }
         // Whoever does not have the lease is refused later, and costs nothing here.
         let count = |store: &Store| if has_lease(store, lease) { store.count_attached(lease) } else { 0 };

@@ -115,32 +115,15 @@ impl Server {
             .with_audit(audit.clone())
             .with_neighbours(Neighbours::new(dialer.clone()));
         api.measure();
-        let listed = config.others().into_iter().map(|(name, _)| name).collect();
-        let mut raft = RaftService::new(
+        let raft = RaftService::new(
             peer_handle.clone(),
             handle.clone(),
             introduction.clone(),
             files.clone(),
             stopping.clone(),
-        )
-        .asking(dialer.clone(), listed)
-        .reporting(api.clone());
-        if let Some(lasts) = directory::doubts_last(meta) {
-            raft = raft.doubting(Dialer::new(tls.peers.clone(), None), lasts);
-        }
-        let mut ports = Ports::new(
-            &config,
-            observer_router(api.clone()),
-            client_router(api.clone()),
-            raft_router(&api, raft),
         );
-        ports.clients = ports
-            .clients
-            .measured(&metrics)
-            .replacing(meta.replaces)
-            .of_cluster(meta.cluster_id)
-            .audited(audit);
-        let ports = ports.serve(listeners, &tls, &stopping);
+        let raft = with_registry(raft, &config, meta, &dialer, &tls);
+        let ports = member_ports(&config, meta, &api, raft, audit).serve(listeners, &tls, &stopping);
 
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor =
@@ -311,8 +294,35 @@ fn exposure(config: &ServerConfig, meta: &Meta, tls: &PortsTls) -> Exposure {
     exposure
 }
 
-fn raft_router(api: &Api, raft: RaftService) -> axum::Router {
-    peer_router(api.handle().clone(), RaftServer::new(raft).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES))
+/// Lets the service for peers ask others about those whom it does not know.
+fn with_registry(
+    raft: RaftService,
+    config: &ServerConfig,
+    meta: &Meta,
+    dialer: &Dialer,
+    tls: &PortsTls,
+) -> RaftService {
+    let raft = raft.asking(dialer.clone(), config.others().into_iter().map(|(name, _)| name).collect());
+    match directory::doubts_last(meta) {
+        Some(lasts) => raft.doubting(Dialer::new(tls.peers.clone(), None), lasts),
+        None => raft,
+    }
+}
+
+/// What a member serves on its ports.
+fn member_ports(
+    config: &ServerConfig,
+    meta: &Meta,
+    api: &Api,
+    raft: RaftService,
+    audit: Option<Arc<Audit>>,
+) -> Ports {
+    let raft = RaftServer::new(raft.reporting(api.clone())).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
+    let peers = peer_router(api.handle().clone(), raft);
+    let mut ports = Ports::new(config, observer_router(api.clone()), client_router(api.clone()), peers);
+    let clients = ports.clients.measured(api.handle().metrics()).audited(audit);
+    ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);
+    ports
 }
 
 /// Starts the thread of the log. Returns what it reports, too, beginning with how the log was opened.

@@ -62,7 +62,7 @@ impl Client {
         if grant.id != 0 {
             return self.write(GRANT, grant).await;
         }
-        let mut grant = DrawnGrant(grant);
+        let mut grant = DrawnGrant { request: grant, client: self.clone() };
         grant.renew();
         self.write(GRANT, grant).await
     }

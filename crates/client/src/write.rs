@@ -38,15 +38,19 @@ pub(super) trait Write: Send {
 }
 
 /// The grant of a lease whose id nobody has chosen. Each attempt draws a new one: an attempt that is applied late must not
-/// bring back a lease that has ended. It makes one that nobody knows, which ends by itself.
-pub(super) struct DrawnGrant(pub(super) v1::GrantRequest);
+/// bring back a lease that has ended. It makes one that nobody knows.
+pub(super) struct DrawnGrant {
+    pub(super) request: v1::GrantRequest,
+    /// Ends the leases of earlier attempts, which count against quotas.
+    pub(super) client: Client,
+}
 
 /// The end of a lease whose id was drawn, and so is never used again.
 pub(super) struct DrawnRevoke(pub(super) v1::RevokeRequest);
 
 impl Write for DrawnGrant {
     fn encoded(&self) -> Bytes {
-        self.0.encoded()
+        self.request.encoded()
     }
 
     fn is_repeatable(&self) -> bool {
@@ -55,7 +59,12 @@ impl Write for DrawnGrant {
 
     fn renew(&mut self) {
         // Positive as a signed number, for clients that know no other.
-        self.0.id = rand::random_range(1..=i64::MAX as u64);
+        let before = std::mem::replace(&mut self.request.id, rand::random_range(1..=i64::MAX as u64));
+        if before != 0 {
+            let client = self.client.clone();
+            // If that fails, the lease ends by itself.
+            tokio::spawn(async move { drop(client.revoke_drawn(before).await) });
+        }
     }
 }
 

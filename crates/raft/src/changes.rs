@@ -132,10 +132,7 @@ impl Raft {
     fn keeps_up(&self, node: NodeId) -> bool {
         let Some(leader) = self.as_leader() else { return node == self.config.id };
         let Some(peer) = leader.progress(node) else { return node == self.config.id };
-        // A learner never says that it can lead.
-        let can_write =
-            if self.log.configuration().is_voter(node) { peer.can_lead() } else { !peer.disk_full() };
-        self.is_heard_with(node, leader.first_own()) && (can_write || peer.match_index() >= self.commit)
+        self.is_heard_with(node, leader.first_own()) && (peer.can_lead() || peer.match_index() >= self.commit)
     }
 
     fn is_heard_with(&self, peer: NodeId, index: LogIndex) -> bool {

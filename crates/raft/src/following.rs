@@ -158,7 +158,7 @@ impl Raft {
             term: self.term(),
             request_id: request.request_id,
             read_round: request.read_round,
-            can_lead: self.can_lead(),
+            can_lead: self.is_fit(),
             disk_full: self.fitness.is_full(),
             result,
         };

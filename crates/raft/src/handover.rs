@@ -125,10 +125,14 @@ impl Raft {
         }
     }
 
-    /// Whether this node can lead: its disk takes writes, it has its state, it is not about to stop, and it has not lost
-    /// its vote.
+    /// Whether this node can lead: it is fit, and has not lost its vote.
     pub(super) fn can_lead(&self) -> bool {
-        self.can_write() && !self.fitness.leaving && !self.fitness.loading && !self.is_retired()
+        self.is_fit() && !self.is_retired()
+    }
+
+    /// Whether its disk takes writes, it has its state, and it is not about to stop.
+    pub(super) fn is_fit(&self) -> bool {
+        self.can_write() && !self.fitness.leaving && !self.fitness.loading
     }
 
     /// Whether a flush of this node has taken longer than an election timeout, and has not ended.

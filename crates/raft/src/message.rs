@@ -71,7 +71,7 @@ pub struct AppendEntriesResponse {
     pub request_id: u64,
     /// Copied from the request.
     pub read_round: u64,
-    /// The follower can lead: its disk takes writes, and it is not about to stop.
+    /// The follower can lead if it has a vote, which its leader knows: its disk takes writes, and it is not about to stop.
     pub can_lead: bool,
     /// The follower's disk has no space for more commands.
     pub disk_full: bool,

@@ -12,14 +12,8 @@ use crate::state::plausible;
 
 /// The format that this program writes, and the newest that it reads.
 pub const DATABASE_FORMAT: u32 = 2;
-/// The levels above 7 that a file can need, each with the first version that has it.
-const NEEDED: [(u32, &str); 5] = [
-    (level::OWNER, "0.1.0"),
-    (level::RIGHTS, "0.1.0"),
-    (level::QUOTA, "0.1.0"),
-    (level::REQUEST_SHARES, "0.1.0"),
-    (level::OUTCOME, "0.1.0"),
-];
+/// Each version with the highest feature level that it has, the oldest first.
+const VERSIONS: [(u32, &str); 1] = [(level::CURRENT, "0.1.0")];
 /// The longest header line: the largest configuration, and room for the other fields.
 pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + 512;
 /// The longest last line of a block.
@@ -200,7 +194,9 @@ impl DatabaseHeader {
 
 /// A level that a file can need, and the first version that has it.
 fn needed(level: u32) -> Option<(u32, &'static str)> {
-    NEEDED.into_iter().find(|(needed, _)| *needed == level)
+    let (_, version) =
+        VERSIONS.into_iter().find(|(highest, _)| (level::OWNER..=*highest).contains(&level))?;
+    Some((level, version))
 }
 
 /// Whether a file that begins with these bytes was meant to be a database file.
