@@ -37,7 +37,7 @@ use lograft_node::{
     NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
 };
 use lograft_raft::ReplyTo;
-use lograft_storage::{HostOs, LogReader, LogReport, LogThread, Recovered};
+use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
 use outlets::Outlets;
 use peers::{CallWaiting, PEER_LANE};
@@ -77,7 +77,7 @@ pub struct OpenedDisk {
     /// The state from the newest database file.
     pub database: StartState,
     /// What the log held.
-    pub recovered: Recovered,
+    pub recovered: RecoveredLog,
     /// The thread that writes the log.
     pub log: LogThread,
     /// Reads entries back.

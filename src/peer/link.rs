@@ -35,7 +35,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::dial::Dialer;
+use super::dialer::Dialer;
 use super::wire;
 use crate::actor::{ActorGone, Outbox, Parcel, PeerHandle};
 use crate::proto::v1;

@@ -5,14 +5,14 @@
 //! the streams that peers open, and `proof` who has opened them. `seal` shows that a member has forwarded a request, where no
 //! certificate does. `wire` converts the messages of all of them.
 
-mod dial;
+mod dialer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
 pub mod join;
 mod link;
 mod neighbours;
 mod proof;
-mod receive;
+mod receiver;
 mod seal;
 mod service;
 mod supervisor;
@@ -21,8 +21,8 @@ mod testing;
 mod transfer;
 mod wire;
 
-pub(crate) use dial::CONNECT_TIMEOUT;
-pub use dial::Dialer;
+pub(crate) use dialer::CONNECT_TIMEOUT;
+pub use dialer::Dialer;
 pub use link::Link;
 pub(crate) use neighbours::Neighbours;
 pub use service::RaftService;

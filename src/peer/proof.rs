@@ -19,7 +19,7 @@ use lograft_types::{ClusterId, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
-use super::dial::Dialer;
+use super::dialer::Dialer;
 use crate::actor::PeerHandle;
 use crate::peer::join;
 use crate::shared_answer::SharedAnswer;

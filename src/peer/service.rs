@@ -20,9 +20,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::dial::Dialer;
+use super::dialer::Dialer;
 use super::proof::{Proof, Registry};
-use super::receive::Receiver;
+use super::receiver::Receiver;
 use super::seal::is_sealed;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;

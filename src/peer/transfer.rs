@@ -28,7 +28,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 use tracing::{debug, info, warn};
 
-use super::dial::Dialer;
+use super::dialer::Dialer;
 use super::link;
 use super::wire::{self, InstallAnswer};
 use crate::actor::snapshot_files::{Pace, SnapshotFiles};

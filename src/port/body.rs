@@ -23,19 +23,19 @@ const PART_BYTES: usize = 64 * KIB;
 /// Why a body is not received any further.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", error.message)]
-pub(crate) struct NotReceived {
+pub(crate) struct BodyError {
     pub(crate) error: ApiError,
     /// The same error, in the type that the gRPC library looks for.
     #[source]
     status: Status,
 }
 
-impl NotReceived {
+impl BodyError {
     fn new(error: ApiError) -> Box<Self> {
         Box::new(Self { status: error.clone().into(), error })
     }
 
-    /// Finds the `NotReceived` that caused this error, if any.
+    /// Finds the `BodyError` that caused this error, if any.
     pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         wording::causes(error).find_map(|cause| cause.downcast_ref())
     }
@@ -43,7 +43,7 @@ impl NotReceived {
 
 /// The body of a request: its bytes count while anything holds it, and it has to arrive in time.
 #[derive(Debug)]
-pub(crate) struct Receiving<B> {
+pub(crate) struct IncomingBody<B> {
     body: B,
     ticket: Arc<RequestTicket>,
     received: ReceivedBytes,
@@ -55,7 +55,7 @@ pub(crate) struct Receiving<B> {
     deadline: Option<Pin<Box<Sleep>>>,
 }
 
-impl<B> Receiving<B> {
+impl<B> IncomingBody<B> {
     pub(crate) fn new(
         body: B,
         ticket: Arc<RequestTicket>,
@@ -68,7 +68,7 @@ impl<B> Receiving<B> {
     }
 }
 
-impl<B> Body for Receiving<B>
+impl<B> Body for IncomingBody<B>
 where
     B: Body<Data = Bytes> + Unpin,
     B::Error: Into<BoxError>,
@@ -86,13 +86,11 @@ where
                     self.ticket.progressed();
                     if self.timeout.is_some() {
                         let Self { ticket, received, .. } = &mut *self;
-                        ticket
-                            .receive(received, data.len())
-                            .map_err(|error| NotReceived::new(error.into()))?;
+                        ticket.receive(received, data.len()).map_err(|error| BodyError::new(error.into()))?;
                     }
                 }
                 if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
-                    *data = partial.add(std::mem::take(data)).map_err(NotReceived::new)?;
+                    *data = partial.add(std::mem::take(data)).map_err(BodyError::new)?;
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
@@ -110,7 +108,7 @@ where
                 }
                 let message =
                     format!("not applied: the body did not arrive within {} ms", timeout.as_millis());
-                Poll::Ready(Some(Err(NotReceived::new(ApiError::too_slow(message)))))
+                Poll::Ready(Some(Err(BodyError::new(ApiError::too_slow(message)))))
             }
         }
     }
@@ -126,7 +124,7 @@ where
 
 /// The body of a response: its bytes count until they have been written.
 #[derive(Debug)]
-pub(crate) struct Sending {
+pub(crate) struct OutgoingBody {
     body: axum::body::Body,
     /// What is left of the frame that was last taken from it.
     rest: Bytes,
@@ -134,13 +132,13 @@ pub(crate) struct Sending {
     ticket: Option<Arc<RequestTicket>>,
 }
 
-impl Sending {
+impl OutgoingBody {
     pub(crate) fn new(body: axum::body::Body, ticket: Option<Arc<RequestTicket>>) -> Self {
         Self { body, rest: Bytes::new(), ticket }
     }
 }
 
-impl Body for Sending {
+impl Body for OutgoingBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -182,7 +180,7 @@ impl Body for Sending {
     }
 }
 
-impl Drop for Sending {
+impl Drop for OutgoingBody {
     fn drop(&mut self) {
         if let Some(ticket) = &self.ticket {
             ticket.give_back_room();
@@ -199,7 +197,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_response_is_handed_over_in_parts() {
         let mut left = 2 * PART_BYTES + 1;
-        let mut sending = Sending::new(vec![7; left].into(), None);
+        let mut sending = OutgoingBody::new(vec![7; left].into(), None);
         while left > 0 {
             assert_eq!(sending.size_hint().exact(), Some(left as u64));
             assert!(!sending.is_end_stream());

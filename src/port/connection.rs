@@ -36,7 +36,7 @@ use tokio_util::io::InspectReader;
 use tonic::codegen::Service;
 use tracing::debug;
 
-use super::body::{Receiving, Sending};
+use super::body::{IncomingBody, OutgoingBody};
 use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
@@ -298,9 +298,9 @@ where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
 {
-    type Response = Response<Sending>;
+    type Response = Response<OutgoingBody>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Sending>, Infallible>>;
+    type Future = BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -325,8 +325,8 @@ where
 fn refused<B>(
     request: &Request<B>,
     error: &ApiError,
-) -> BoxFuture<'static, Result<Response<Sending>, Infallible>> {
-    Box::pin(ready(Ok(refuse(request, error).map(|body| Sending::new(body, None)))))
+) -> BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>> {
+    Box::pin(ready(Ok(refuse(request, error).map(|body| OutgoingBody::new(body, None)))))
 }
 
 /// Responds with the error in the request's own protocol. Over HTTP/1.1, the connection then ends.
@@ -356,7 +356,7 @@ impl BudgetedRoutes {
         &self,
         request: Request<B>,
         ticket: Arc<RequestTicket>,
-    ) -> BoxFuture<'static, Result<Response<Sending>, Infallible>>
+    ) -> BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError>,
@@ -371,7 +371,7 @@ impl BudgetedRoutes {
             self.port.audit.as_ref().map(|_| format!("{} {}", request.method(), request.uri().path()));
         let is_grpc = grpc::is_grpc(&request);
         let (head, body) = request.into_parts();
-        let body = Receiving::new(body, Arc::clone(&ticket), timeout, is_grpc.then(|| head.uri.path()));
+        let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, is_grpc.then(|| head.uri.path()));
         let mut request = Request::from_parts(head, body);
         let caller =
             Caller::of(request.headers(), self.remote.certificate.as_deref(), self.remote.is_private);
@@ -396,7 +396,7 @@ impl BudgetedRoutes {
             if let Some(trace) = trace {
                 trace.end(code(&response));
             }
-            Ok(response.map(|body| Sending::new(body, Some(ticket))))
+            Ok(response.map(|body| OutgoingBody::new(body, Some(ticket))))
         })
     }
 }

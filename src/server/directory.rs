@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use lograft_node::StartState;
 use lograft_storage::database::{self, DatabaseFile, database_path};
 use lograft_storage::{
-    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, Recovered, Standing,
+    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, RecoveredLog, Standing,
 };
 use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
@@ -316,7 +316,7 @@ pub(super) struct Opened {
     pub(super) files: SnapshotFiles,
     pub(super) database: StartState,
     pub(super) log: Log<HostOs>,
-    pub(super) recovered: Recovered,
+    pub(super) recovered: RecoveredLog,
 }
 
 /// Opens the directory, loads the newest database file, and recovers and flushes the log.

@@ -100,7 +100,7 @@ struct Loaded {
 type Version = Option<(SystemTime, u64, u32)>;
 
 /// The certificate that the other side has shown, and why it was taken.
-pub(crate) struct Shown {
+pub(crate) struct PeerCertificate {
     pub(crate) certificate: Arc<Certificate>,
     /// With those between it and its authority.
     chain: Vec<CertificateDer<'static>>,
@@ -109,7 +109,7 @@ pub(crate) struct Shown {
     authorities: Option<Arc<RootCertStore>>,
 }
 
-impl Shown {
+impl PeerCertificate {
     fn read(
         chain: &[CertificateDer<'static>],
         authorities: Option<Arc<RootCertStore>>,
@@ -125,7 +125,7 @@ impl Shown {
 /// A new connection.
 pub(crate) enum Accepted {
     /// With the certificate that the other side has shown.
-    Tls(Box<server::TlsStream<Stream>>, Option<Shown>),
+    Tls(Box<server::TlsStream<Stream>>, Option<PeerCertificate>),
     /// The other side does not speak TLS.
     Plain(Stream),
 }
@@ -158,13 +158,13 @@ impl Tls {
         let Loaded { server, authorities, .. } = self.loaded();
         let stream = TlsAcceptor::from(server).accept(stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let shown = Shown::read(chain, authorities).map_err(io::Error::other)?;
+        let shown = PeerCertificate::read(chain, authorities).map_err(io::Error::other)?;
         Ok(Accepted::Tls(Box::new(stream), shown))
     }
 
     /// Waits until a certificate is no longer valid: it has expired, or its authority was withdrawn.
-    pub(crate) async fn distrusts(self: Arc<Self>, shown: Shown) {
-        let Shown { chain, mut ends, mut authorities, .. } = shown;
+    pub(crate) async fn distrusts(self: Arc<Self>, shown: PeerCertificate) {
+        let PeerCertificate { chain, mut ends, mut authorities, .. } = shown;
         let mut replaced = self.replaced.subscribe();
         let are_same = |one: &Option<Arc<RootCertStore>>, other: &Option<Arc<RootCertStore>>| {
             one.as_ref().map(|one| &one.roots) == other.as_ref().map(|other| &other.roots)

@@ -316,7 +316,7 @@ fn a_key_that_everybody_can_read_is_reported_until_that_ends() {
 }
 
 /// What a node has seen of a client with this certificate.
-async fn shown(port: &Arc<Tls>, client: PortTls) -> Shown {
+async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let client = Tls::open(client).unwrap();

@@ -12,10 +12,10 @@ pub(super) struct Keys {
     random: Xoshiro256PlusPlus,
     keys: u64,
     reads_percent: u8,
-    which: Which,
+    which: KeySampler,
 }
 
-enum Which {
+enum KeySampler {
     Uniform,
     Zipf(Zipf<f64>),
     Sequential { next: u64, step: u64 },
@@ -25,12 +25,12 @@ impl Keys {
     pub(super) fn new(plan: &Plan, client: usize) -> Self {
         assert!(plan.keys > 0, "there is a key to draw");
         let which = match plan.distribution {
-            Distribution::Uniform => Which::Uniform,
-            Distribution::Zipf { exponent } => {
-                Which::Zipf(Zipf::new(plan.keys as f64, exponent).expect("keys and exponent are above 0"))
-            }
+            Distribution::Uniform => KeySampler::Uniform,
+            Distribution::Zipf { exponent } => KeySampler::Zipf(
+                Zipf::new(plan.keys as f64, exponent).expect("keys and exponent are above 0"),
+            ),
             Distribution::Sequential => {
-                Which::Sequential { next: client as u64 % plan.keys, step: plan.clients as u64 }
+                KeySampler::Sequential { next: client as u64 % plan.keys, step: plan.clients as u64 }
             }
         };
         Self {
@@ -44,10 +44,10 @@ impl Keys {
     /// Draws the number of a key.
     pub(super) fn draw(&mut self) -> u64 {
         match &mut self.which {
-            Which::Uniform => self.random.random_range(0..self.keys),
+            KeySampler::Uniform => self.random.random_range(0..self.keys),
             // The distribution returns ranks from 1, as floating-point numbers.
-            Which::Zipf(zipf) => (zipf.sample(&mut self.random) as u64).clamp(1, self.keys) - 1,
-            Which::Sequential { next, step } => {
+            KeySampler::Zipf(zipf) => (zipf.sample(&mut self.random) as u64).clamp(1, self.keys) - 1,
+            KeySampler::Sequential { next, step } => {
                 let key = *next;
                 *next = (*next + *step) % self.keys;
                 key

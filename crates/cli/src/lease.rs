@@ -30,11 +30,11 @@ const RETRY: Duration = Duration::from_millis(100);
 #[derive(Debug, Args)]
 pub struct LeaseArgs {
     #[command(subcommand)]
-    what: What,
+    what: LeaseVerb,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum LeaseVerb {
     /// Make a lease; prints its id
     Grant {
         /// How long it lives without a keep-alive, such as 10s
@@ -86,11 +86,11 @@ enum What {
 impl LeaseArgs {
     pub const fn client(&self) -> &ClientArgs {
         match &self.what {
-            What::Grant { client, .. }
-            | What::Revoke { client, .. }
-            | What::KeepAlive { client, .. }
-            | What::Ttl { client, .. }
-            | What::List { client } => client,
+            LeaseVerb::Grant { client, .. }
+            | LeaseVerb::Revoke { client, .. }
+            | LeaseVerb::KeepAlive { client, .. }
+            | LeaseVerb::Ttl { client, .. }
+            | LeaseVerb::List { client } => client,
         }
     }
 }
@@ -104,22 +104,22 @@ pub fn run_verb(args: &LeaseArgs) -> Result<(), Failure> {
     let of = args.client();
     let client = client(of)?;
     match &args.what {
-        What::Grant { ttl, id, name, .. } => {
+        LeaseVerb::Grant { ttl, id, name, .. } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone() };
             let granted = run(async { Ok(client.grant(grant).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::granted(of.write_out, granted))
         }
-        What::Revoke { id, .. } => {
+        LeaseVerb::Revoke { id, .. } => {
             let revoked = run(async { Ok(client.revoke(*id).await?) }, INTERRUPTED_WRITE)?;
             output::print(&render::lease::revoked(of.write_out, revoked))
         }
-        What::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, of.write_out),
-        What::Ttl { id, keys, .. } => {
+        LeaseVerb::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, of.write_out),
+        LeaseVerb::Ttl { id, keys, .. } => {
             let time = run(time_to_live(&client, *id, *keys), "interrupted")?;
             output::print_stored(of.write_out, &render::lease::time_to_live(of.write_out, time))
         }
-        What::List { .. } => list(&client, of.write_out),
+        LeaseVerb::List { .. } => list(&client, of.write_out),
     }
 }
 

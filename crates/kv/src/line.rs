@@ -31,10 +31,10 @@ pub(crate) enum Line<K, V, R, A> {
 }
 
 /// A line as it was read.
-pub(crate) type OwnedLine = Line<Key, Versioned, Done, Access>;
+pub(crate) type OwnedLine = Line<Key, Versioned, RequestRecord, Access>;
 
 /// A line of a store.
-pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a Versioned, &'a Done, &'a Access>;
+pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a Versioned, &'a RequestRecord, &'a Access>;
 
 /// No request was forgotten yet.
 pub(crate) const NEVER: Revision = Revision::new(0);
@@ -45,7 +45,7 @@ pub(crate) const ANYBODY: u64 = 0;
 /// A request that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Done {
+pub(crate) struct RequestRecord {
     #[serde(rename = "request")]
     pub(crate) id: Box<str>,
     /// The entry that held it.

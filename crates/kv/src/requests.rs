@@ -25,7 +25,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 use crate::command::{Command, Once, Signer};
 use crate::effect::{Effect, Outcome};
 use crate::json::end_of_once;
-use crate::line::{ANYBODY, BorrowedLine, Done, Line, NEVER};
+use crate::line::{ANYBODY, BorrowedLine, Line, NEVER, RequestRecord};
 use crate::ordered_map::{Measured, OrderedMap};
 
 /// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
@@ -91,9 +91,9 @@ pub(crate) struct Requests {
     by_id: ById,
     /// The requests in the order of the log, in blocks of [`BLOCK_ENTRIES`] entries: each under its number, in big-endian
     /// bytes.
-    blocks: OrderedMap<Arc<[Done]>>,
+    blocks: OrderedMap<Arc<[RequestRecord]>>,
     /// Those of the newest block, which is not among the others yet.
-    newest: Arc<Vec<Done>>,
+    newest: Arc<Vec<RequestRecord>>,
     shares: Arc<Shares>,
     /// By user: all of their requests that were carried out after this revision are remembered, unless that of [`ANYBODY`] is
     /// later.
@@ -119,13 +119,13 @@ impl Clone for ById {
 /// See [`ById`].
 type IdHash = (u64, u64);
 
-impl Measured for [Done] {
+impl Measured for [RequestRecord] {
     fn revised_at(&self) -> Revision {
         Revision::new(0)
     }
 }
 
-impl Done {
+impl RequestRecord {
     fn outcome(&self) -> Outcome {
         let effect = self.effect.as_deref().cloned().unwrap_or(Effect::Set { prev: None });
         Outcome { revision: self.revision, effect }
@@ -214,7 +214,7 @@ impl Requests {
     }
 
     /// The requests after an index, in order.
-    pub(crate) fn after(&self, index: LogIndex) -> impl Iterator<Item = &Done> {
+    pub(crate) fn after(&self, index: LogIndex) -> impl Iterator<Item = &RequestRecord> {
         let first = (index.get() / BLOCK_ENTRIES).to_be_bytes();
         let blocks = self.blocks.range_from(Bound::Included(&first)).flat_map(|(_, block)| &**block);
         blocks.chain(&*self.newest).skip_while(move |done| done.index <= index)
@@ -246,7 +246,7 @@ impl Requests {
             Effect::Set { .. } => None,
             effect => Some(effect.clone().without_unasked()),
         };
-        self.add(Done {
+        self.add(RequestRecord {
             id: id.into(),
             index,
             digest,
@@ -259,7 +259,7 @@ impl Requests {
     }
 
     /// Adds what a line says, or what was just done: it is newer than all others. Returns whether its id is new.
-    pub(crate) fn add(&mut self, done: Done) -> bool {
+    pub(crate) fn add(&mut self, done: RequestRecord) -> bool {
         if let Some(first) = self.newest.first()
             && first.block() != done.block()
         {
@@ -276,7 +276,7 @@ impl Requests {
     }
 
     /// Counts what a line says without keeping it, for a check that needs only the sums. Returns whether its id is new.
-    pub(crate) fn tally(&mut self, done: &Done) -> bool {
+    pub(crate) fn tally(&mut self, done: &RequestRecord) -> bool {
         self.count(&Line::Request(done), true);
         self.len += 1;
         self.by_id.0.get_or_insert_default().insert(id_hash(&done.id), done.index).is_none()
@@ -297,7 +297,7 @@ impl Requests {
     /// Forgets what is not spared of the oldest block that has such requests, unless that is the newest block.
     fn forget_oldest(&mut self, feature_level: u32) -> bool {
         let has_shares = feature_level >= level::REQUEST_SHARES;
-        let first = || self.after(LogIndex::ZERO).next().map(Done::block);
+        let first = || self.after(LogIndex::ZERO).next().map(RequestRecord::block);
         let Some(block) = (if has_shares { self.shares.oldest_beyond() } else { first() }) else {
             return false;
         };
@@ -313,7 +313,8 @@ impl Requests {
             Arc::make_mut(&mut self.shares).remove(hash.1, block, bytes);
             self.by_id().remove(&hash);
         }
-        let owner = |done: &Done| if feature_level >= level::REQUEST_AGES { done.user() } else { ANYBODY };
+        let owner =
+            |done: &RequestRecord| if feature_level >= level::REQUEST_AGES { done.user() } else { ANYBODY };
         let newest: BTreeMap<_, _> = gone.iter().map(|done| (owner(done), done.revision)).collect();
         for (user, through) in newest {
             self.set_forgotten(user, through);

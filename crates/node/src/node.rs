@@ -30,9 +30,9 @@ mod step;
 
 use lograft_kv::Store;
 use lograft_raft::{Input, LogView, Raft};
-use lograft_storage::{LogReport, Recovered};
+use lograft_storage::{LogReport, RecoveredLog};
 use lograft_types::{HardState, LogIndex, Membership, NodeId, mark};
-use step::Carried;
+use step::StepPayloads;
 
 use crate::applier::Applier;
 use crate::cache::EntryCache;
@@ -83,7 +83,7 @@ impl Node {
     ///
     /// # Panics
     /// If the log was not recovered with [`StartState::last`].
-    pub fn new(config: NodeConfig, state: StartState, recovered: Recovered, report: &LogReport) -> Self {
+    pub fn new(config: NodeConfig, state: StartState, recovered: RecoveredLog, report: &LogReport) -> Self {
         let StartState { store, membership, files } = state;
         let memberships = Memberships::new(membership, &recovered.replay);
         let configurations = memberships.configurations();
@@ -214,7 +214,7 @@ impl Node {
     fn on_ticks(&mut self, count: u32, effects: &mut Effects) {
         for joined in 0..count.min(self.config.max_joined_ticks()) {
             if joined < self.config.max_core_ticks() {
-                self.step(Input::Tick, Carried::Nothing, effects);
+                self.step(Input::Tick, StepPayloads::Nothing, effects);
             }
             self.tick(effects);
         }

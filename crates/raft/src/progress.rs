@@ -81,7 +81,7 @@ struct InFlightMessage {
 
 /// What every message from a leader carries.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LeaderSays {
+pub(super) struct LeaderHeader {
     pub(super) term: Term,
     pub(super) commit: LogIndex,
     pub(super) read_round: u64,
@@ -336,7 +336,7 @@ impl Progress {
         &mut self,
         log: &LogView,
         config: &Config,
-        says: LeaderSays,
+        says: LeaderHeader,
     ) -> Option<AppendEntries> {
         let room = match &self.state {
             State::Probe { outstanding } => outstanding.is_none(),
@@ -369,7 +369,7 @@ impl Progress {
         &mut self,
         log: &LogView,
         config: &Config,
-        says: LeaderSays,
+        says: LeaderHeader,
     ) -> AppendEntries {
         self.paused = false;
         if let State::Replicate(_) | State::Snapshot = self.state {
@@ -386,7 +386,7 @@ impl Progress {
 
     /// A heartbeat. It follows the last entry that the peer is known to have, so it requires and commits nothing
     /// else. A peer that has lost that entry says so, even if the entry is gone from this log.
-    pub(super) fn heartbeat(&mut self, says: LeaderSays) -> AppendEntries {
+    pub(super) fn heartbeat(&mut self, says: LeaderHeader) -> AppendEntries {
         // If the term is unknown, the heartbeat follows the origin, which every log has.
         let prev = self.match_term.map_or(EntryId::ORIGIN, |term| EntryId::new(term, self.match_index));
         self.message(prev, Vec::new(), says)
@@ -394,19 +394,24 @@ impl Progress {
 
     /// A heartbeat, if the peer may learn a higher commit index and no message in flight will carry it. A peer that
     /// needs a snapshot learns it from the file.
-    pub(super) fn commit_news(&mut self, says: LeaderSays) -> Option<AppendEntries> {
+    pub(super) fn commit_news(&mut self, says: LeaderHeader) -> Option<AppendEntries> {
         let idle = self.in_flight().0 == 0 && !matches!(self.state, State::Snapshot);
         (idle && says.commit.min(self.match_index) > self.commit_told).then(|| self.heartbeat(says))
     }
 
-    fn message_at_next(&mut self, log: &LogView, entries: Vec<EntryMeta>, says: LeaderSays) -> AppendEntries {
+    fn message_at_next(
+        &mut self,
+        log: &LogView,
+        entries: Vec<EntryMeta>,
+        says: LeaderHeader,
+    ) -> AppendEntries {
         let prev = self.next_index.prev().expect("the next index is above the match");
         let term =
             log.term_at(prev).expect("the next index is past the log start and at most one past the end");
         self.message(EntryId::new(term, prev), entries, says)
     }
 
-    fn message(&mut self, prev: EntryId, entries: Vec<EntryMeta>, says: LeaderSays) -> AppendEntries {
+    fn message(&mut self, prev: EntryId, entries: Vec<EntryMeta>, says: LeaderHeader) -> AppendEntries {
         self.last_request_id += 1;
         let commit = says.commit.min(prev.index.plus(entries.len() as u64));
         self.commit_told = self.commit_told.max(commit);

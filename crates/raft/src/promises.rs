@@ -26,11 +26,11 @@ pub(super) struct Promises {
     hard_state_write: WriteSeq,
     last_write: WriteSeq,
     durable: WriteSeq,
-    withheld: Vec<Withheld>,
+    withheld: Vec<WithheldMessage>,
 }
 
 #[derive(Clone, Debug)]
-struct Withheld {
+struct WithheldMessage {
     needs: WriteSeq,
     message: Outgoing,
 }
@@ -102,7 +102,7 @@ impl Promises {
         if needs <= self.durable {
             out.messages.push(message);
         } else {
-            self.withheld.push(Withheld { needs, message });
+            self.withheld.push(WithheldMessage { needs, message });
         }
     }
 
@@ -120,7 +120,7 @@ impl Promises {
     }
 }
 
-impl Withheld {
+impl WithheldMessage {
     /// Turns the message into a refusal in a new term. Returns whether to keep it.
     fn refuse(&mut self, term: Term, needs: WriteSeq) -> bool {
         self.needs = needs;

@@ -11,7 +11,7 @@ use super::handover::Handover;
 use super::message::{
     AppendEntries, AppendEntriesResponse, AppendResult, InstallSnapshotResponse, Outgoing, Request,
 };
-use super::progress::{LeaderSays, Progress};
+use super::progress::{LeaderHeader, Progress};
 use super::quorum::{Configuration, VoteResult};
 use super::reads::Reads;
 use super::{Raft, Role};
@@ -332,8 +332,8 @@ impl Raft {
         }
     }
 
-    fn says(&self) -> LeaderSays {
-        LeaderSays { term: self.term(), commit: self.commit, read_round: self.read_round }
+    fn says(&self) -> LeaderHeader {
+        LeaderHeader { term: self.term(), commit: self.commit, read_round: self.read_round }
     }
 }
 

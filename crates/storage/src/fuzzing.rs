@@ -13,7 +13,7 @@ use super::record::{
 };
 use super::segment::{HeaderDefect, SegmentHeader, segment_id, segment_path};
 use super::testing::{all, dir, entry, open_after, try_open};
-use super::{Log, Recovered};
+use super::{Log, RecoveredLog};
 use lograft_fuzzing::{Choices as _, Unstructured};
 use lograft_mem_os::{MemOs, OpCounts};
 use lograft_types::{Entry, EntryId, EntryMeta, HardState, MAX_COUNTER};
@@ -38,7 +38,7 @@ impl Content {
     ///
     /// # Panics
     /// If the two disagree.
-    fn of(log: &Log<MemOs>, recovered: &Recovered) -> Self {
+    fn of(log: &Log<MemOs>, recovered: &RecoveredLog) -> Self {
         let entries = all(log, recovered.log_start);
         let metas = entries.iter().map(|entry| EntryMeta {
             id: entry.id,
@@ -179,7 +179,7 @@ pub fn meta(bytes: &[u8]) -> &'static str {
 ///
 /// # Panics
 /// If one does not, or if recovery changes a log that it refuses.
-fn open_and_go_on(os: &MemOs, database: EntryId) -> Result<(Content, Recovered), super::LogError> {
+fn open_and_go_on(os: &MemOs, database: EntryId) -> Result<(Content, RecoveredLog), super::LogError> {
     let before = os.counts();
     let (mut log, recovered) = match open_after(os, database) {
         Ok(opened) => opened,

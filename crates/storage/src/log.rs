@@ -83,7 +83,7 @@ impl Default for LogOptions {
 
 /// What the log held when it was opened. All of it is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// The term and the vote.
     pub hard_state: HardState,
     /// The entry before the first one in the log. The database file covers it.
@@ -126,7 +126,7 @@ pub struct Log<O: Os> {
     options: LogOptions,
     state: State,
     index: Arc<RwLock<Index<O::File>>>,
-    active: Active<O>,
+    active: ActiveSegment<O>,
     prepared: Vec<PreparedSegment<O>>,
     /// The preparation that was handed out and whose outcome was not reported yet.
     preparing: Option<SegmentSize>,
@@ -150,7 +150,7 @@ pub struct Log<O: Os> {
 
 /// The segment being written.
 #[derive(Debug)]
-struct Active<O: Os> {
+struct ActiveSegment<O: Os> {
     header: SegmentHeader,
     segment: O::Segment,
     /// Where the next record goes.
@@ -163,7 +163,7 @@ struct Active<O: Os> {
     told_committed: LogIndex,
 }
 
-impl<O: Os> Active<O> {
+impl<O: Os> ActiveSegment<O> {
     /// A prepared segment, about to get its first record.
     fn fresh(header: SegmentHeader, segment: O::Segment) -> Self {
         Self {
@@ -595,7 +595,7 @@ impl<O: Os> Log<O> {
         self.flush()?;
         mark!(SegmentRolled);
         let PreparedSegment { header, segment, file } = self.prepared.remove(0);
-        let before = std::mem::replace(&mut self.active, Active::fresh(header, segment));
+        let before = std::mem::replace(&mut self.active, ActiveSegment::fresh(header, segment));
         let id = segment_number(before.header.id);
         self.sealed.push_back(SealedSegment { id, size_bytes: before.header.size_bytes });
         self.start_segment(file, before.header.id, before.last_crc)

@@ -9,7 +9,7 @@ use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogIndex, LogWrite, NodeId, Term, WriteSeq,
 };
 
-use super::{Log, LogError, LogOptions, Recovered};
+use super::{Log, LogError, LogOptions, RecoveredLog};
 
 pub(super) const IDENTITY: Identity = Identity { cluster: ClusterId::new(7), node: NodeId::new(9) };
 
@@ -22,17 +22,17 @@ pub(super) fn dir() -> &'static Path {
 }
 
 #[cfg(test)]
-pub(super) fn open(os: &MemOs) -> (Log<MemOs>, Recovered) {
+pub(super) fn open(os: &MemOs) -> (Log<MemOs>, RecoveredLog) {
     try_open(os).expect("the log opens")
 }
 
 /// Opens a log that has no database file.
-pub(super) fn try_open(os: &MemOs) -> Result<(Log<MemOs>, Recovered), LogError> {
+pub(super) fn try_open(os: &MemOs) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
     open_after(os, EntryId::ORIGIN)
 }
 
 /// Opens a log whose database file covers the entries up to this one.
-pub(super) fn open_after(os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, Recovered), LogError> {
+pub(super) fn open_after(os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
     Log::open(os.clone(), dir(), IDENTITY, SMALL, database)
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use lograft_mem_os::MemOs;
 use lograft_node::StartState;
 use lograft_os::Os as _;
-use lograft_storage::{Log, LogError, LogOptions, LogReport, Recovered};
+use lograft_storage::{Log, LogError, LogOptions, LogReport, RecoveredLog};
 use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, WriteSeq};
 
 use super::ledger::{Image, Ledger};
@@ -135,7 +135,7 @@ impl Disk {
     }
 
     /// Loads the newest database file, recovers the log, and checks the result against what was written.
-    pub(super) fn open(&mut self) -> Result<(StartState, Recovered, LogReport), Violation> {
+    pub(super) fn open(&mut self) -> Result<(StartState, RecoveredLog, LogReport), Violation> {
         let opened = self.open_all(&self.os);
         let (database, Opened { log, recovered }, refused) =
             opened.map_err(|error| Violation::new(format!("the disk does not open: {error}")))?;

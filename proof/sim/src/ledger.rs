@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use lograft_storage::{Log, Os, Recovered};
+use lograft_storage::{Log, Os, RecoveredLog};
 use lograft_types::{Entry, EntryId, EntryMeta, HardState, LogIndex, LogWrite, WriteSeq};
 
 use super::Violation;
@@ -20,8 +20,8 @@ pub(super) struct Image {
 
 impl Image {
     /// The contents of an opened log.
-    pub(super) fn of<O: Os>(log: &Log<O>, recovered: &Recovered) -> Result<Self, Violation> {
-        let &Recovered { hard_state, log_start, .. } = recovered;
+    pub(super) fn of<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Result<Self, Violation> {
+        let &RecoveredLog { hard_state, log_start, .. } = recovered;
         let entries = match recovered.entries.last() {
             Some(last) => log.reader().read(log_start.index.next(), last.id.index, usize::MAX),
             None => Ok(Vec::new()),
@@ -274,7 +274,7 @@ impl Ledger {
     }
 
     /// Returns what a recovery found, or a violation if these writes cannot have left that.
-    pub(super) fn judge<O: Os>(&self, log: &Log<O>, recovered: &Recovered) -> Result<Image, Violation> {
+    pub(super) fn judge<O: Os>(&self, log: &Log<O>, recovered: &RecoveredLog) -> Result<Image, Violation> {
         self.judge_after(self.database, log, recovered)
     }
 
@@ -283,7 +283,7 @@ impl Ledger {
         &self,
         database: EntryId,
         log: &Log<O>,
-        recovered: &Recovered,
+        recovered: &RecoveredLog,
     ) -> Result<Image, Violation> {
         let found = Image::of(log, recovered)?;
         let last = found.last_index();

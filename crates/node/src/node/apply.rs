@@ -5,7 +5,7 @@ use lograft_storage::database::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, mark};
 
 use super::Node;
-use super::step::Carried;
+use super::step::StepPayloads;
 use crate::applier::{AppliedCommand, AppliedEntry, Progress};
 use crate::cache;
 use crate::event::Effects;
@@ -128,8 +128,8 @@ impl Node {
     }
 
     /// The core has installed a file, which replaces this node's state.
-    pub(super) fn on_installed(&mut self, last: EntryId, carried: &Carried, effects: &mut Effects) {
-        let Carried::Install { file, membership } = carried else {
+    pub(super) fn on_installed(&mut self, last: EntryId, carried: &StepPayloads, effects: &mut Effects) {
+        let StepPayloads::Install { file, membership } = carried else {
             unreachable!("the core installs only what the step carried")
         };
         mark!(DatabaseInstalled);

@@ -5,7 +5,7 @@ use lograft_raft::Input;
 use lograft_types::{LogIndex, NodeId, Term};
 
 use super::Node;
-use super::step::Carried;
+use super::step::StepPayloads;
 use crate::database_file::SnapshotInfo;
 use crate::event::{Effects, SnapshotFailure};
 use crate::request::{ClientToken, RequestError, ResponseBody};
@@ -31,7 +31,7 @@ impl Node {
     }
 
     fn compact_through(&mut self, through: LogIndex, effects: &mut Effects) {
-        self.step(Input::Compact { through }, Carried::Nothing, effects);
+        self.step(Input::Compact { through }, StepPayloads::Nothing, effects);
         effects.compact = Some(through);
     }
 
@@ -108,7 +108,7 @@ impl Node {
     /// A transfer ended without a response.
     pub(super) fn on_transfer_failed(&mut self, to: NodeId, term: Term, effects: &mut Effects) {
         self.snapshots.transfer_failed(to, term);
-        self.step(Input::SnapshotFailed { to, term }, Carried::Nothing, effects);
+        self.step(Input::SnapshotFailed { to, term }, StepPayloads::Nothing, effects);
     }
 
     /// An entry that a peer needs cannot be read from the log.

@@ -11,7 +11,7 @@ use lograft_raft::Input;
 use lograft_types::{EntryId, EntryKind, Membership, mark};
 
 use super::Node;
-use super::step::Carried;
+use super::step::StepPayloads;
 use crate::credit;
 use crate::credit::Admission;
 use crate::event::{Effects, ForwardRequest, ForwardToken};
@@ -198,7 +198,7 @@ impl Node {
             self.pending.proposed(waiter, EntryId::new(first.term, first.index.plus(place)));
         }
         let sizes_bytes = payloads.iter().map(size_of_payload).collect();
-        self.step(Input::Propose { sizes_bytes }, Carried::Proposals(payloads), effects);
+        self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
     }
 
     /// Proposes commands of the node itself, as many as the log has room for now. Returns how many.
@@ -227,7 +227,7 @@ impl Node {
         let count = payloads.len();
         if count > 0 {
             let sizes_bytes = payloads.iter().map(size_of_payload).collect();
-            self.step(Input::Propose { sizes_bytes }, Carried::Proposals(payloads), effects);
+            self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);
         }
         count
     }
@@ -242,7 +242,7 @@ impl Node {
         let reads: BTreeSet<_> = parked.map(|(id, _)| id).collect();
         if !reads.is_empty() {
             let id = self.pending.confirm(reads);
-            self.step(Input::Read { id }, Carried::Nothing, effects);
+            self.step(Input::Read { id }, StepPayloads::Nothing, effects);
         }
     }
 }

@@ -116,7 +116,7 @@ impl Life {
         };
         let members: Vec<Member> = (1..=count).map(member).collect();
         let database = StartState::empty(&members);
-        let recovered = Recovered {
+        let recovered = RecoveredLog {
             hard_state: HardState::default(),
             log_start: EntryId::ORIGIN,
             committed: LogIndex::ZERO,

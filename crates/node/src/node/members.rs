@@ -6,7 +6,7 @@ use lograft_raft::{HandoverRefusal, Input};
 use lograft_types::{EntryId, LogIndex, Membership};
 
 use super::Node;
-use super::step::Carried;
+use super::step::StepPayloads;
 use crate::credit::Admission;
 use crate::event::{Effects, ForwardResponse};
 use crate::halt::HaltReason;
@@ -59,7 +59,7 @@ impl Node {
         let size_bytes = u32::try_from(payload.len()).expect("memberships are bounded");
         operator_log::configuration_appended(view!(self), &membership);
         let configuration = configuration(&membership);
-        let carried = Carried::Configuration(payload.into());
+        let carried = StepPayloads::Configuration(payload.into());
         self.step(Input::Configure { configuration, size_bytes }, carried, effects);
         if !membership.voters.contains(&self.config.identity.node) {
             // Once this is committed, another node leads.
@@ -89,7 +89,7 @@ impl Node {
                 Ok(Plan::Wait) => {}
                 Ok(Plan::HandOver(to)) => {
                     // The request goes to the next leader.
-                    self.step(Input::HandOver { to }, Carried::Nothing, effects);
+                    self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
                 Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
                     Admission::Now => {
@@ -108,7 +108,7 @@ impl Node {
         if !unchanged.is_empty() {
             // A leader that has been replaced does not know the latest members.
             let id = self.pending.confirm(unchanged);
-            self.step(Input::Read { id }, Carried::Nothing, effects);
+            self.step(Input::Read { id }, StepPayloads::Nothing, effects);
         }
     }
 
@@ -166,7 +166,7 @@ impl Node {
                 Ok(to) => {
                     self.pending.hand_over(waiter, to);
                     self.checkpoint_before_handover(effects);
-                    self.step(Input::HandOver { to }, Carried::Nothing, effects);
+                    self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
                 // Whoever asks again has what they want.
                 Err(HandoverRefusal::LeadsAlready) => {
@@ -184,7 +184,7 @@ impl Node {
     /// The node is about to stop.
     pub(super) fn leave(&mut self, effects: &mut Effects) {
         self.checkpoint_before_handover(effects);
-        self.step(Input::Leave, Carried::Nothing, effects);
+        self.step(Input::Leave, StepPayloads::Nothing, effects);
     }
 
     /// Answers the requests that waited for a handover, if it has ended.
@@ -207,7 +207,7 @@ impl Node {
     pub(super) fn update_fitness(&mut self, effects: &mut Effects) {
         let is_disk_full = self.credit.disk_full();
         for input in self.fitness.update(self.applier.is_replacing(), is_disk_full) {
-            self.step(input, Carried::Nothing, effects);
+            self.step(input, StepPayloads::Nothing, effects);
         }
         self.operator_log.check_fitness(view!(self), is_disk_full);
     }

@@ -16,7 +16,7 @@ use crate::stale_directory::DiskWatermark;
 use crate::{identity, operator_log, peer, stale_directory};
 
 /// The payloads that a step of the core may turn into entries.
-pub(super) enum Carried {
+pub(super) enum StepPayloads {
     Nothing,
     /// A leader's entries.
     Request(Vec<Entry>),
@@ -33,7 +33,7 @@ pub(super) enum Carried {
 
 impl Node {
     /// Steps the core and carries out what concerns the node itself.
-    pub(super) fn step(&mut self, input: Input, carried: Carried, effects: &mut Effects) {
+    pub(super) fn step(&mut self, input: Input, carried: StepPayloads, effects: &mut Effects) {
         let stepped = self.raft.step(input);
         if let Some(last) = stepped.installed {
             self.on_installed(last, &carried, effects);
@@ -72,22 +72,22 @@ impl Node {
         }
     }
 
-    fn write(&mut self, write: raft::Write, carried: Carried, effects: &mut Effects) {
+    fn write(&mut self, write: raft::Write, carried: StepPayloads, effects: &mut Effects) {
         let entries = match (write.entries, carried) {
             (NewEntries::Nothing, _) => Vec::new(),
             (NewEntries::NoOp { id }, _) => {
                 vec![Entry { id, kind: EntryKind::NoOp, payload: bytes::Bytes::new() }]
             }
-            (NewEntries::FromRequest { first }, Carried::Request(mut entries)) => {
+            (NewEntries::FromRequest { first }, StepPayloads::Request(mut entries)) => {
                 entries.retain(|entry| entry.id.index >= first);
                 entries
             }
-            (NewEntries::Proposals { first }, Carried::Proposals(payloads)) => {
+            (NewEntries::Proposals { first }, StepPayloads::Proposals(payloads)) => {
                 let ids = (0..).map(|place| EntryId::new(first.term, first.index.plus(place)));
                 let made = ids.zip(payloads);
                 made.map(|(id, payload)| Entry { id, kind: EntryKind::Normal, payload }).collect()
             }
-            (NewEntries::Configuration { id }, Carried::Configuration(payload)) => {
+            (NewEntries::Configuration { id }, StepPayloads::Configuration(payload)) => {
                 vec![Entry { id, kind: EntryKind::Configuration, payload }]
             }
             (append, _) => unreachable!("the core appends only what the step carried, not {append:?}"),
@@ -145,7 +145,7 @@ impl Node {
     /// Takes in what a member says about its log, and notes whether that has completed a majority.
     fn acknowledged(&mut self, by: NodeId, input: Input, effects: &mut Effects) {
         let commit = self.raft.commit();
-        self.step(input, Carried::Nothing, effects);
+        self.step(input, StepPayloads::Nothing, effects);
         if self.raft.commit() > commit {
             self.peers.completed_majority(by);
         }
@@ -187,15 +187,15 @@ impl Node {
                 }
                 let request = raft::Request::AppendEntries(append.for_core(clipped));
                 let input = Input::Request { from, reply_to, request };
-                self.step(input, Carried::Request(append.entries), effects);
+                self.step(input, StepPayloads::Request(append.entries), effects);
             }
             PeerRequest::Vote { vote, .. } => {
                 let request = raft::Request::RequestVote(vote);
-                self.step(Input::Request { from, reply_to, request }, Carried::Nothing, effects);
+                self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
             }
             PeerRequest::TimeoutNow { request, .. } => {
                 let request = raft::Request::TimeoutNow(request);
-                self.step(Input::Request { from, reply_to, request }, Carried::Nothing, effects);
+                self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
             }
             PeerRequest::Install(install) => self.on_install_request(from, reply_to, install, effects),
         }
@@ -224,7 +224,11 @@ impl Node {
         let configuration = (membership.index, configuration(&membership));
         let request = raft::InstallSnapshot { term, last: file.last, configuration };
         let request = raft::Request::InstallSnapshot(request);
-        self.step(Input::Request { from, reply_to, request }, Carried::Install { file, membership }, effects);
+        self.step(
+            Input::Request { from, reply_to, request },
+            StepPayloads::Install { file, membership },
+            effects,
+        );
     }
 
     pub(super) fn on_peer_response(
@@ -249,7 +253,7 @@ impl Node {
             if let Some((term, _)) = of_transfer {
                 self.snapshots.transfer_answered(from, term, false);
                 let term = self.raft.term();
-                self.step(Input::SnapshotFailed { to: from, term }, Carried::Nothing, effects);
+                self.step(Input::SnapshotFailed { to: from, term }, StepPayloads::Nothing, effects);
             }
             return;
         }
@@ -286,6 +290,6 @@ impl Node {
     /// A connection with a peer has broken. `input` tells the core which one.
     pub(super) fn on_disconnected(&mut self, peer: NodeId, input: Input, effects: &mut Effects) {
         self.peers.disconnected(peer);
-        self.step(input, Carried::Nothing, effects);
+        self.step(input, StepPayloads::Nothing, effects);
     }
 }

@@ -54,12 +54,12 @@ impl Bench {
         Self::recovered(members, recovered(0, &[]), Limits::default())
     }
 
-    pub(super) fn recovered(members: &[NodeId], recovered: Recovered, limits: Limits) -> Self {
+    pub(super) fn recovered(members: &[NodeId], recovered: RecoveredLog, limits: Limits) -> Self {
         Self::started(StartState::empty(&configured(members)), recovered, limits)
     }
 
     /// A node with what its disk held, in the cluster of the database file.
-    pub(super) fn started(database: StartState, recovered: Recovered, limits: Limits) -> Self {
+    pub(super) fn started(database: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
         let config = NodeConfig {
             identity: Identity { cluster: CLUSTER, node: N1 },
             incarnation: 11,
@@ -333,8 +333,8 @@ pub(super) fn handshake(from: NodeId, feature_level: u32) -> Event {
 }
 
 /// What recovery returns for a log with these entries.
-pub(super) fn recovered(term: u64, entries: &[Entry]) -> Recovered {
-    Recovered {
+pub(super) fn recovered(term: u64, entries: &[Entry]) -> RecoveredLog {
+    RecoveredLog {
         hard_state: HardState { term: Term::new(term), vote: None },
         log_start: EntryId::ORIGIN,
         committed: LogIndex::ZERO,
@@ -382,7 +382,7 @@ pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), com
     let (log_start, last) = log;
     let entries: Vec<Entry> = (log_start + 1..=last).map(nth).collect();
     let start = if log_start == 0 { EntryId::ORIGIN } else { id(log_start) };
-    let recovered = Recovered {
+    let recovered = RecoveredLog {
         log_start: start,
         committed: LogIndex::new(committed),
         replay: (newest + 1..=last).map(nth).collect(),

@@ -3,7 +3,7 @@ use lograft_types::NodeId;
 use super::super::quorum::Configuration;
 use super::*;
 
-const SAYS: LeaderSays = LeaderSays { term: Term::new(9), commit: LogIndex::ZERO, read_round: 0 };
+const SAYS: LeaderHeader = LeaderHeader { term: Term::new(9), commit: LogIndex::ZERO, read_round: 0 };
 
 fn id(term: u64, index: u64) -> EntryId {
     EntryId::new(Term::new(term), LogIndex::new(index))
@@ -185,7 +185,7 @@ fn a_peer_that_is_silent_about_its_entries_is_probed() {
 fn a_commit_is_told_once_and_only_as_far_as_the_peer_matched() {
     let log = log(&[1; 9]);
     let mut progress = replicating(3, &log);
-    let says = LeaderSays { commit: index(5), ..SAYS };
+    let says = LeaderHeader { commit: index(5), ..SAYS };
     let news = progress.commit_news(says).expect("news");
     assert_eq!((news.prev, news.commit), (id(1, 3), index(3)));
     assert_eq!(progress.commit_news(says), None);
@@ -310,7 +310,7 @@ fn no_snapshot_is_sent_to_a_silent_peer_until_it_is_heard() {
 #[test]
 fn pitfall_18_heartbeats_to_a_peer_that_needs_a_snapshot_follow_and_commit_only_what_it_has() {
     let (whole, short) = (log(&[1; 9]), compacted(6));
-    let says = LeaderSays { commit: index(9), ..SAYS };
+    let says = LeaderHeader { commit: index(9), ..SAYS };
     let mut progress = replicating(3, &whole);
     progress.compacted(&short);
     for heartbeat in [progress.heartbeat(says), progress.heartbeat_due(&short, &config(), says)] {

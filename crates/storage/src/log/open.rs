@@ -8,7 +8,9 @@ use lograft_os::threads::RwLock;
 use lograft_os::{Os, ReadFile, Segment};
 use lograft_types::{EntryId, HardState, Identity, WriteSeq, mark};
 
-use super::{Active, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, Recovered, SegmentHeader, started_file};
+use super::{
+    ActiveSegment, HARD_STATE_BYTES, Log, LogOptions, RESET_BYTES, RecoveredLog, SegmentHeader, started_file,
+};
 use crate::error::LogError;
 use crate::reader::Index;
 use crate::record::RecordKind;
@@ -39,11 +41,11 @@ impl<O: Os> Log<O> {
         identity: Identity,
         options: LogOptions,
         database: EntryId,
-    ) -> Result<(Self, Recovered), LogError> {
+    ) -> Result<(Self, RecoveredLog), LogError> {
         Self::refresh(os, dir)?.examine(identity, options, database)?.open()
     }
 
-    fn open_examined(examined: ExaminedLog<O>) -> Result<(Self, Recovered), LogError> {
+    fn open_examined(examined: ExaminedLog<O>) -> Result<(Self, RecoveredLog), LogError> {
         let ExaminedLog { os, dir, identity, options, database, mut found } = examined;
         let dir = dir.as_path();
         let names = os.list(dir).map_err(LogError::io("list", dir))?;
@@ -63,7 +65,7 @@ impl<O: Os> Log<O> {
         if is_superseded {
             log.give_way(database)?;
         }
-        let recovered = Recovered {
+        let recovered = RecoveredLog {
             hard_state: log.state.hard_state,
             log_start: EntryId::new(log.state.start().term.expect("it was settled"), log.state.start().index),
             entries,
@@ -98,7 +100,7 @@ impl<O: Os> Log<O> {
         // Everything read came from the disk. What was cut must be zeros there before new records are
         // written.
         segment.flush().map_err(LogError::io("flush", &path))?;
-        let active = Active {
+        let active = ActiveSegment {
             header: tail.header,
             segment,
             tail: tail.offset,
@@ -135,7 +137,7 @@ impl<O: Os> Log<O> {
             prepared.push(preparation.run().map_err(LogError::io("prepare", segment_path(dir, 1)))?);
         }
         let PreparedSegment { header, segment, file } = prepared.remove(0);
-        let active = Active::fresh(header, segment);
+        let active = ActiveSegment::fresh(header, segment);
         let empty = (State::default(), Index::default());
         let mut log = Self::assemble(os, dir, identity, options, empty, active, prepared);
         log.start_segment(file, 0, 0)?;
@@ -163,7 +165,7 @@ impl<O: Os> Log<O> {
         identity: Identity,
         options: LogOptions,
         (state, index): (State, Index<O::File>),
-        active: Active<O>,
+        active: ActiveSegment<O>,
         prepared: Vec<PreparedSegment<O>>,
     ) -> Self {
         Self {
@@ -235,7 +237,7 @@ impl<O: Os> ExaminedLog<O> {
     ///
     /// # Errors
     /// Any I/O error.
-    pub fn open(self) -> Result<(Log<O>, Recovered), LogError> {
+    pub fn open(self) -> Result<(Log<O>, RecoveredLog), LogError> {
         Log::open_examined(self)
     }
 }

@@ -34,7 +34,7 @@ impl Model {
         }
     }
 
-    fn of<O: Os>(log: &Log<O>, recovered: &Recovered) -> Self {
+    fn of<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Self {
         let entries = all(log, recovered.log_start);
         let metas: Vec<EntryMeta> = entries
             .iter()

@@ -6,7 +6,7 @@ use lograft_types::{EntryId, EntryKind, LogWrite, MAX_COUNTER, Term, WriteSeq};
 use super::*;
 use crate::segment::segment_path;
 use crate::testing::{IDENTITY, dir, entries, entry, hard_state, open, try_open, write};
-use crate::{Log, Recovered};
+use crate::{Log, RecoveredLog};
 
 /// A log of two segments, with its tail proved by a sync marker.
 fn two_segments(letter: u8) -> MemOs {
@@ -52,9 +52,9 @@ fn refusal(os: &MemOs) -> (PathBuf, u64, String) {
     }
 }
 
-fn opened(os: &MemOs) -> Recovered {
+fn opened(os: &MemOs) -> RecoveredLog {
     let before = os.clone();
-    let (log, recovered): (Log<MemOs>, Recovered) = open(&before);
+    let (log, recovered): (Log<MemOs>, RecoveredLog) = open(&before);
     drop(log);
     recovered
 }

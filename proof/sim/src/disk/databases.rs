@@ -7,7 +7,7 @@ use lograft_node::{SnapshotInfo, SnapshotOrder, StartState};
 use lograft_storage::database::{
     self, DatabaseError, DatabaseFile, DatabaseReceiver, DatabaseWriter, Progress, ReceiveError, SnapshotId,
 };
-use lograft_storage::{Log, Recovered};
+use lograft_storage::{Log, RecoveredLog};
 use lograft_types::{EntryId, LogIndex, Membership};
 
 use super::{DIR, Disk};
@@ -187,5 +187,5 @@ impl Disk {
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) log: Log<MemOs>,
-    pub(super) recovered: Recovered,
+    pub(super) recovered: RecoveredLog,
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use lograft_mem_os::{MemOs, PowerCut, Recorded};
-use lograft_storage::{Log, LogOptions, Recovered};
+use lograft_storage::{Log, LogOptions, RecoveredLog};
 use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogWrite, NodeId, Term, WriteSeq,
 };
@@ -124,7 +124,7 @@ impl Explorer {
         &mut self,
         os: &MemOs,
         ledger: &Ledger,
-    ) -> Result<(Log<MemOs>, Recovered, Found), Violation> {
+    ) -> Result<(Log<MemOs>, RecoveredLog, Found), Violation> {
         self.counts.recoveries += 1;
         let (database, refused) = files::newest(os, dir(), IDENTITY.cluster)?;
         ensure!(refused.is_empty(), "a database file is refused: {refused:?}");
@@ -139,7 +139,7 @@ impl Explorer {
         Ok((log, recovered, Found { database, image }))
     }
 
-    fn open_log(&self, os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, Recovered), Violation> {
+    fn open_log(&self, os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, RecoveredLog), Violation> {
         Log::open(os.clone(), dir(), IDENTITY, self.options, database)
             .map_err(|error| Violation::new(format!("the log does not open: {error}")))
     }
@@ -186,7 +186,7 @@ impl Explorer {
     fn goes_on(
         &mut self,
         mut log: Log<MemOs>,
-        recovered: &Recovered,
+        recovered: &RecoveredLog,
         os: &MemOs,
         found: &Found,
         before: &Ledger,

@@ -559,7 +559,7 @@ fn a_start_finds_the_configurations_of_its_log() {
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     bench.persist();
     let entries: Vec<Entry> = bench.writes.iter().flat_map(|write| write.entries.clone()).collect();
-    let recovered = Recovered { replay: entries.clone(), ..recovered(2, &entries) };
+    let recovered = RecoveredLog { replay: entries.clone(), ..recovered(2, &entries) };
     let again = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
     assert_eq!(again.node.memberships.latest(), bench.node.memberships.latest());
     assert_eq!(again.node.raft().configuration(), bench.node.raft().configuration());

@@ -23,7 +23,7 @@ fn old_log() -> MemOs {
     os
 }
 
-fn reopen(os: &MemOs) -> (Log<MemOs>, Recovered) {
+fn reopen(os: &MemOs) -> (Log<MemOs>, RecoveredLog) {
     let options = LogOptions { min_segment_bytes: 64 << 10, max_segment_bytes: 128 << 10, ..SMALL };
     Log::open(os.clone(), dir(), OLD, options, EntryId::ORIGIN).unwrap()
 }
@@ -71,6 +71,6 @@ fn power_cuts_while_a_log_of_format_1_is_taken_over_change_nothing_of_it() {
     for (seed, change) in (0..).zip(&changes) {
         let (_, recovered) = reopen(&change.after.crash(seed));
         // Only `repaired` may differ: the tail may be cut already.
-        assert_eq!(Recovered { repaired: whole.repaired.clone(), ..recovered }, whole, "after {change}");
+        assert_eq!(RecoveredLog { repaired: whole.repaired.clone(), ..recovered }, whole, "after {change}");
     }
 }
