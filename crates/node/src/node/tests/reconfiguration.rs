@@ -396,7 +396,7 @@ fn a_change_that_nobody_could_commit_is_refused() {
     let why = why_not(&bench, token);
     assert_eq!(
         why,
-        "no majority could commit it; down or too far behind: n3: start them, or remove them first"
+        "no majority could commit it; down or too far behind: n3: start them, look at their disks, or remove them first"
     );
 }
 
