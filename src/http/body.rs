@@ -12,7 +12,7 @@ use lograft_node::limits::Limits;
 use super::respond;
 use crate::api::check::{self, Invalid};
 use crate::api::{ApiError, fields};
-use crate::port::body::BodyError;
+use crate::port::body::BodyRefusal;
 
 /// A body over the limit is read and dropped up to this size, so that the client gets a response and not a
 /// broken connection.
@@ -103,7 +103,7 @@ async fn read(
     let mut received = Vec::with_capacity(declared.unwrap_or(0).min(FIRST_BYTES));
     let mut bytes = 0;
     while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|error| match BodyError::find(&error) {
+        let chunk = chunk.map_err(|error| match BodyRefusal::find(&error) {
             Some(refused) => BodyError::ApiError(refused.error.clone()),
             None => BodyError::ApiError(ApiError::invalid(format!("the body ended early: {error}"))),
         })?;

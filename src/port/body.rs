@@ -23,19 +23,19 @@ const PART_BYTES: usize = 64 * KIB;
 /// Why a body is not received any further.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", error.message)]
-pub(crate) struct BodyError {
+pub(crate) struct BodyRefusal {
     pub(crate) error: ApiError,
     /// The same error, in the type that the gRPC library looks for.
     #[source]
     status: Status,
 }
 
-impl BodyError {
+impl BodyRefusal {
     fn new(error: ApiError) -> Box<Self> {
         Box::new(Self { status: error.clone().into(), error })
     }
 
-    /// Finds the `BodyError` that caused this error, if any.
+    /// Finds the `BodyRefusal` that caused this error, if any.
     pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         wording::causes(error).find_map(|cause| cause.downcast_ref())
     }
@@ -86,11 +86,13 @@ where
                     self.ticket.progressed();
                     if self.timeout.is_some() {
                         let Self { ticket, received, .. } = &mut *self;
-                        ticket.receive(received, data.len()).map_err(|error| BodyError::new(error.into()))?;
+                        ticket
+                            .receive(received, data.len())
+                            .map_err(|error| BodyRefusal::new(error.into()))?;
                     }
                 }
                 if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
-                    *data = partial.add(std::mem::take(data)).map_err(BodyError::new)?;
+                    *data = partial.add(std::mem::take(data)).map_err(BodyRefusal::new)?;
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
@@ -108,7 +110,7 @@ where
                 }
                 let message =
                     format!("not applied: the body did not arrive within {} ms", timeout.as_millis());
-                Poll::Ready(Some(Err(BodyError::new(ApiError::too_slow(message)))))
+                Poll::Ready(Some(Err(BodyRefusal::new(ApiError::too_slow(message)))))
             }
         }
     }
