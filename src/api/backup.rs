@@ -19,12 +19,14 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use lograft_kv::{Right, Store};
-use lograft_node::{ClientRequest, ClientResponse, RequestError, ResponseBody, SnapshotInfo, database_lines};
+use lograft_node::{
+    ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, database_lines,
+};
 use lograft_storage::HostOs;
 use lograft_storage::database::{
     BackupStamp, DatabaseBytes, DatabaseError, DatabaseHeader, DatabaseStream, SnapshotId,
 };
-use lograft_types::{ClusterId, LogIndex};
+use lograft_types::{ClusterId, LogIndex, Revision};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
@@ -56,6 +58,7 @@ const ATTEMPTS: usize = 3;
 struct Contents {
     cluster: ClusterId,
     index: LogIndex,
+    revision: Revision,
     size_bytes: u64,
     source: Source,
 }
@@ -178,7 +181,8 @@ impl Api {
             cluster: contents.cluster,
             index: contents.index,
             size_bytes: contents.size_bytes + stamp.len() as u64,
-            header: convert::header(response.header),
+            // More may have been applied while the file was written.
+            header: convert::header(Header { revision: contents.revision, ..response.header }),
             chunks,
             sent_bytes: 0,
             has_failed: false,
@@ -218,9 +222,9 @@ impl Api {
             match blocking(move || files.open_file(info.id)).await {
                 Ok(file) => {
                     let (header, size_bytes) = (file.header(), file.size_bytes());
-                    let (cluster, index) = (header.cluster, header.last.index);
+                    let (cluster, index, revision) = (header.cluster, header.last.index, header.revision);
                     let source = Source::File(file.id(), file.into_bytes());
-                    return Ok((response, Contents { cluster, index, size_bytes, source }));
+                    return Ok((response, Contents { cluster, index, revision, size_bytes, source }));
                 }
                 Err(error) if attempts == ATTEMPTS => return Err(ApiError::backup_failed(&error)),
                 Err(error) => {
@@ -249,8 +253,8 @@ impl Api {
                 bytes.clear();
             }
             let source = Source::Map(stream(&header, &store));
-            let (cluster, index) = (header.cluster, header.last.index);
-            Ok(Contents { cluster, index, size_bytes: counting.bytes(), source })
+            let (cluster, index, revision) = (header.cluster, header.last.index, header.revision);
+            Ok(Contents { cluster, index, revision, size_bytes: counting.bytes(), source })
         });
         Ok((response, contents.await.map_err(|error: DatabaseError| ApiError::backup_failed(&error))?))
     }
