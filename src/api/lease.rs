@@ -22,6 +22,11 @@ use crate::proto::v1;
 /// The most leases, or attached keys, in one response.
 const MAX_LISTED: usize = 1000;
 
+/// How many keep-alives of one user a node works on at a time. The others wait, and let those of other users pass.
+///
+/// 512: they take some tens of milliseconds, which is what they can delay a holder.
+pub(super) const KEEP_ALIVES: usize = 512;
+
 impl Api {
     /// Grants a lease.
     ///
@@ -137,7 +142,11 @@ impl Api {
         keep: v1::KeepAliveRequest,
         timeout: Option<Duration>,
     ) -> Result<v1::KeepAliveResponse, ApiError> {
-        let lease = lease_id(keep.id)?;
+        let (lease, until) = (lease_id(keep.id)?, self.deadline(timeout));
+        let overloaded =
+            RequestError::Overloaded { what: "the number of keep-alives of a user", limit: KEEP_ALIVES };
+        let _place = self.keep_alives.wait(self.tenant(), 1, until).await.ok_or(overloaded)?;
+        let timeout = Some(until.saturating_duration_since(Instant::now()));
         let (of, time) = match self.misses_lease(lease, timeout).await? {
             Some(of) => (of, None),
             None => self.lease_time(lease, true, timeout).await?,

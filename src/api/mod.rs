@@ -91,6 +91,8 @@ pub struct Api {
     settles_by: Arc<OnceLock<Instant>>,
     /// The keys that the transactions look at which this node has sent and not answered yet.
     work: Arc<Pool>,
+    /// The keep-alives that this node works on.
+    keep_alives: Arc<Pool>,
     audit: Option<Arc<Audit>>,
     /// What the roles use of their quotas, and these.
     quotas: Arc<OnceLock<[GaugeVec; 2]>>,
@@ -117,6 +119,7 @@ impl Api {
             confirmed: SharedAnswer::default(),
             settles_by: Arc::default(),
             work: work::pool(),
+            keep_alives: Pool::new(lease::KEEP_ALIVES),
             audit: None,
             quotas: Arc::default(),
             neighbours: Neighbours::default(),

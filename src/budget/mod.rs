@@ -96,6 +96,11 @@ const REFLECTION_PLACES: usize = 50;
 /// One connection may fill the sending budget divided by this.
 const CONNECTION_SHARE: usize = 4;
 
+/// What the streams of one address may have sent ahead of their responses, in bytes.
+///
+/// 16 MiB: a million keep-alives.
+const BACKLOG_BYTES: usize = 16 << 20;
+
 /// How the paths of gRPC's reflection begin.
 pub(crate) const REFLECTION: &str = "/grpc.reflection.";
 
@@ -114,6 +119,7 @@ pub(crate) struct RequestBudget {
     lists: Arc<Pool>,
     streams: Arc<Pool>,
     public_streams: Arc<Pool>,
+    backlog: Arc<Pool>,
     max_pending_bytes: usize,
     max_request_bytes: usize,
     /// The most that one connection may have in the sending budget.
@@ -197,6 +203,7 @@ impl RequestBudget {
             lists: Pool::new(LISTS),
             streams: Pool::new(STREAMS),
             public_streams: Pool::new(PUBLIC_STREAMS),
+            backlog: Pool::new(BACKLOG_BYTES),
             spare_bytes: receiving_bytes / 4 * 3,
             share_bytes: (sending_bytes / CONNECTION_SHARE).max(response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
@@ -386,6 +393,16 @@ impl RequestTicket {
             None => received.share = Some(more),
         }
         Ok(())
+    }
+
+    /// Room for bytes of a stream that wait behind others.
+    ///
+    /// # Errors
+    /// No room is left for them.
+    pub(crate) fn backlog(&self, bytes: usize) -> Result<Share, RequestError> {
+        let what = "the bytes that streams have sent ahead of their responses";
+        let share = self.connection.port.backlog.take(self.connection.address(), bytes);
+        share.ok_or(RequestError::Overloaded { what, limit: BACKLOG_BYTES })
     }
 
     /// Returns the same bytes of the response, which now hold their room until they are dropped.

@@ -59,10 +59,11 @@ impl Lease for LeaseService {
             caller: Caller::current(),
             tenant,
             ticket: budget::stream_ticket(),
+            stopping: Box::pin(self.0.handle().feed().closed()),
             requests: Some(request.into_inner()),
             under_way: FuturesOrdered::new(),
         };
-        Ok(Response::new(Box::pin(keep_alives.take_until(self.0.handle().feed().closed()))))
+        Ok(Response::new(Box::pin(keep_alives)))
     }
 
     async fn time_to_live(
@@ -94,6 +95,7 @@ struct KeepAlives {
     caller: Option<Caller>,
     tenant: Tenant,
     ticket: StreamTicket,
+    stopping: BoxFuture<'static, ()>,
     /// `None`: no more are taken.
     requests: Option<Streaming<v1::KeepAliveRequest>>,
     under_way: FuturesOrdered<BoxFuture<'static, Answer>>,
@@ -137,8 +139,16 @@ impl Stream for KeepAlives {
     type Item = Answer;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer>> {
-        self.take_requests(context);
-        match ready!(self.under_way.poll_next_unpin(context)) {
+        if self.requests.is_none() && self.under_way.is_empty() {
+            return Poll::Ready(None);
+        }
+        let answer = if self.stopping.as_mut().poll(context).is_ready() {
+            Some(Err(tonic::Status::unavailable("the node is shutting down: go on at another one")))
+        } else {
+            self.take_requests(context);
+            ready!(self.under_way.poll_next_unpin(context))
+        };
+        match answer {
             None if self.requests.is_some() => Poll::Pending,
             Some(Err(error)) => {
                 // The client begins anew, perhaps at another node.

@@ -396,7 +396,11 @@ async fn a_stream_keeps_many_leases_alive_and_ends_with_its_node() {
         assert_eq!((answer.id, answer.ttl_ms), (id, ttl_ms));
     }
     port.script.close_feed();
-    assert_eq!(kept.message().await.unwrap(), None, "the client goes on at another node");
+    assert_eq!(
+        kept.message().await.unwrap_err().code(),
+        Code::Unavailable,
+        "the client goes on at another node"
+    );
 }
 
 #[tokio::test]

@@ -7,20 +7,21 @@
 //! made certificates for others, too, and for members that were removed. But those who answer may lag as well. Only a
 //! majority has one among them that knows a later configuration. If fewer answer, and none of them knows the name, a
 //! certificate that is bound to this cluster is enough, or one for a name that the operator has listed, because a refusal
-//! could cost the cluster its only majority.
+//! could cost the cluster its only majority. That does not hold for a node that is confirmed to be current over the links
+//! that it has: anybody can keep the others from taking a new connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use lograft_node::Refusal;
+use futures_util::future::{self, OptionFuture, join_all};
+use lograft_node::{ClientRequest, Refusal};
 use lograft_types::{ClusterId, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use super::dialer::Dialer;
-use crate::actor::PeerHandle;
+use crate::actor::{NodeHandle, PeerHandle};
 use crate::peer::join;
 use crate::shared_answer::SharedAnswer;
 use crate::tls::Certificate;
@@ -36,7 +37,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 struct Heard {
     /// The members that they know.
     names: BTreeSet<String>,
-    /// With this node, those who have answered are a majority of the voters that it knows.
+    /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
     is_majority: bool,
 }
 
@@ -48,12 +49,19 @@ pub(crate) struct Registry {
     own: (String, u64),
     /// The members that the operator has listed for this node.
     listed: Vec<String>,
+    /// Says whether this node is current.
+    node: Option<NodeHandle>,
     heard: SharedAnswer<Arc<Heard>>,
 }
 
 impl Registry {
     pub(crate) fn new(dialer: Dialer, name: String, incarnation: u64, listed: Vec<String>) -> Self {
-        Self { dialer, own: (name, incarnation), listed, heard: SharedAnswer::default() }
+        Self { dialer, own: (name, incarnation), listed, node: None, heard: SharedAnswer::default() }
+    }
+
+    /// The same for this node, which knows all members while a majority confirms it.
+    pub(crate) fn of(self, node: NodeHandle) -> Self {
+        Self { node: Some(node), ..self }
     }
 
     /// Whether the operator has listed somebody of this certificate.
@@ -65,6 +73,7 @@ impl Registry {
     async fn has(&self, actor: &PeerHandle, certificate: &Certificate) -> Option<bool> {
         let cluster = Some(actor.identity().cluster);
         let (dialer, (name, incarnation), actor) = (self.dialer.clone(), self.own.clone(), actor.clone());
+        let node = self.node.clone();
         // Another one may lag, too, so all are asked.
         let ask = async move {
             let ask = async |member: Member| {
@@ -74,8 +83,12 @@ impl Registry {
             };
             let members = actor.members().await;
             let asked: Vec<_> = members.iter().map(|member| member.id).collect();
-            let said: Vec<_> = join_all(members.into_iter().map(ask)).await.into_iter().flatten().collect();
-            let is_majority = is_majority(actor.identity().node, &asked, &said);
+            let barrier = node.as_ref().map(|node| node.request(ClientRequest::Barrier, Some(ANSWER)));
+            let said = join_all(members.into_iter().map(ask));
+            let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
+            let said: Vec<_> = said.into_iter().flatten().collect();
+            let is_majority =
+                is_majority(actor.identity().node, &asked, &said) || matches!(confirmed, Some(Ok(_)));
             let known = said.into_iter().flat_map(|(_, said)| said.members);
             Arc::new(Heard { names: known.map(|member| member.name).collect(), is_majority })
         };
@@ -254,6 +267,21 @@ mod tests {
             let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, listed);
             proof.registry = Some(Arc::new(registry));
             assert_eq!(proof.check(NodeId::new(77)).await.is_ok(), speaks, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_is_current_believes_no_removed_member_although_nobody_answers() {
+        for is_current in [true, false] {
+            let (node, script) = crate::scripted_node::node(Default::default());
+            if !is_current {
+                script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 1000 });
+            }
+            let mut proof = proof(dns("n4"), ExtendedKeyUsagePurpose::ServerAuth);
+            let registry =
+                Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, vec!["n4".to_owned()]);
+            proof.registry = Some(Arc::new(registry.of(node)));
+            assert_eq!(proof.check(NodeId::new(77)).await.is_err(), is_current);
         }
     }
 

@@ -103,7 +103,7 @@ impl RaftService {
     /// its operator has told it.
     pub(crate) fn asking(self, dialer: Dialer, listed: Vec<String>) -> Self {
         let Introduction { name, incarnation, .. } = &self.introduction;
-        let registry = Registry::new(dialer, name.clone(), *incarnation, listed);
+        let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
         Self { registry: Some(Arc::new(registry)), ..self }
     }
 

@@ -7,18 +7,25 @@ use std::time::Duration;
 
 use axum::BoxError;
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http_body::{Body, Frame, SizeHint};
 use lograft_client::wording;
 use lograft_node::limits::KIB;
+use tokio::sync::mpsc;
 use tokio::time::{Sleep, sleep};
+use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
 
 use super::framing::PartialMessage;
 use crate::api::ApiError;
 use crate::budget::{ReceivedBytes, RequestTicket};
+use crate::tasks::spawn;
 
 /// A long response is handed over in parts of this size, because the HTTP library copies what it gets.
 const PART_BYTES: usize = 64 * KIB;
+
+/// What a frame of a stream takes while it waits, beside its bytes.
+const FRAME_BYTES: usize = 128;
 
 /// Why a body is not received any further.
 #[derive(Debug, thiserror::Error)]
@@ -124,6 +131,39 @@ where
     }
 }
 
+/// The same body of a client's stream, read as it arrives.
+///
+/// If the client takes no responses, nobody asks for its next requests, and they would wait in the HTTP library, where
+/// nothing counts them. Here, all but the first frame that waits count, and the stream ends if they have no room.
+pub(super) fn read_ahead(body: axum::body::Body, ticket: Arc<RequestTicket>) -> axum::body::Body {
+    let (queue, frames) = mpsc::unbounded_channel();
+    spawn(async move {
+        // Each frame that waits holds a clone.
+        let (mut body, waiting) = (body.into_data_stream(), Arc::new(()));
+        loop {
+            let frame = tokio::select! {
+                frame = body.next() => frame,
+                () = queue.closed() => None,
+            };
+            let Some(frame) = frame else { return };
+            let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
+                let share =
+                    (Arc::strong_count(&waiting) > 1).then(|| ticket.backlog(FRAME_BYTES + bytes.len()));
+                let share = share.transpose().map_err(|error| BodyRefusal::new(error.into()))?;
+                // A part of the library's buffer would keep all of it.
+                Ok((Bytes::copy_from_slice(&bytes), share, Arc::clone(&waiting)))
+            });
+            let has_failed = frame.is_err();
+            if queue.send(frame).is_err() || has_failed {
+                return;
+            }
+        }
+    });
+    axum::body::Body::from_stream(
+        UnboundedReceiverStream::new(frames).map(|frame| frame.map(|(bytes, ..)| bytes)),
+    )
+}
+
 /// The body of a response: its bytes count until they have been written.
 #[derive(Debug)]
 pub(crate) struct OutgoingBody {
@@ -195,6 +235,23 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
+        let port = crate::budget::RequestBudget::new(&Default::default());
+        let connection = Arc::new(crate::budget::ConnectionBudget::new(port, None));
+        let ticket = connection.begin(&axum::http::Request::new(())).unwrap();
+        let (alive, mut dropped) = mpsc::channel::<()>(1);
+        let endless = futures_util::stream::repeat_with(move || {
+            let _ = &alive;
+            Ok::<_, BoxError>(Bytes::from_static(&[0; 1 << 20]))
+        });
+        let body = read_ahead(axum::body::Body::from_stream(endless), ticket);
+        dropped.recv().await;
+        let frames: Vec<_> = body.into_data_stream().collect().await;
+        assert_eq!(frames.len(), 17, "one that is free, 15 MiB with what they take, and the error");
+        assert!(BodyRefusal::find(frames[16].as_ref().unwrap_err()).is_some());
+    }
 
     #[tokio::test]
     async fn a_long_response_is_handed_over_in_parts() {

@@ -36,7 +36,7 @@ use tokio_util::io::InspectReader;
 use tonic::codegen::Service;
 use tracing::debug;
 
-use super::body::{IncomingBody, OutgoingBody};
+use super::body::{IncomingBody, OutgoingBody, read_ahead};
 use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
@@ -371,7 +371,13 @@ impl BudgetedRoutes {
             self.port.audit.as_ref().map(|_| format!("{} {}", request.method(), request.uri().path()));
         let is_grpc = grpc::is_grpc(&request);
         let (head, body) = request.into_parts();
-        let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, is_grpc.then(|| head.uri.path()));
+        let method = is_grpc.then(|| head.uri.path());
+        let body = if self.port.is_stream_of_client(head.uri.path()) {
+            let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
+            axum::body::Body::new(IncomingBody::new(body, Arc::clone(&ticket), timeout, method))
+        } else {
+            axum::body::Body::new(IncomingBody::new(body, Arc::clone(&ticket), timeout, method))
+        };
         let mut request = Request::from_parts(head, body);
         let caller =
             Caller::of(request.headers(), self.remote.certificate.as_deref(), self.remote.is_private);

@@ -250,6 +250,11 @@ impl Port {
         Self { timeouts, ..self }
     }
 
+    /// Whether a client sends more requests on this call while it is answered.
+    fn is_stream_of_client(&self, path: &str) -> bool {
+        self.audience == Audience::Clients && (path == KEEP_ALIVE || path.starts_with(budget::REFLECTION))
+    }
+
     /// How long the body of a request may take. `None` for a stream that has no known end.
     fn body_timeout(&self, path: &str) -> Option<Duration> {
         match self.audience {

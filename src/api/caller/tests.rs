@@ -521,3 +521,14 @@ async fn who_may_write_nothing_adds_nothing_to_the_log_by_leases_or_by_hanging_u
     let work = named("eyes").scope(api.admit(&txn, api.deadline(None))).await.unwrap();
     assert!(work.is_none(), "work that is dropped writes an entry");
 }
+
+#[tokio::test]
+async fn the_keep_alives_of_one_user_leave_room_for_those_of_another() {
+    let api = guarded().await;
+    let keep_alive = |user| {
+        named(user).scope(api.keep_alive(v1::KeepAliveRequest { id: 7 }, Some(Duration::from_millis(500))))
+    };
+    let _under_way = api.keep_alives.take(Tenant::user("eyes"), crate::api::lease::KEEP_ALIVES).unwrap();
+    assert_eq!(code(keep_alive("eyes").await), Code::ResourceExhausted);
+    assert_eq!(code(keep_alive("ann").await), Code::Ok);
+}
