@@ -118,8 +118,8 @@ impl Api {
         if position.is_none() {
             self.is_current().await;
         } else if is_read && !self.is_current().await {
-            // An election may take longer than that has waited.
-            self.handle.request(ClientRequest::Barrier, None).await?;
+            // At once, so that the client has time left for another node.
+            return Err(ApiError::watch_is_behind());
         }
         let present = feed.present().revision;
         let position = position.unwrap_or_else(|| Position::at(present));

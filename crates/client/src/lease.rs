@@ -60,6 +60,7 @@ impl Client {
     /// See [`Error`].
     pub async fn grant(&self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
         if grant.id != 0 {
+            self.find_majority().await?;
             return self.write(GRANT, grant).await;
         }
         let mut grant = DrawnGrant { request: grant, client: self.clone() };
@@ -73,7 +74,21 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn revoke(&self, id: u64) -> Result<v1::RevokeResponse, Error> {
+        self.find_majority().await?;
         self.write(REVOKE, v1::RevokeRequest { id }).await
+    }
+
+    /// Goes on with an endpoint that a majority answers, before a write that has only one attempt: reads pass over a node that
+    /// hangs or is cut off.
+    async fn find_majority(&self) -> Result<(), Error> {
+        if self.endpoints.len() == 1 {
+            return Ok(());
+        }
+        match self.leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1 }).await {
+            Err(error) if error.may_pass() => Err(error),
+            // The write hears of a refusal by itself.
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     /// The same for a lease whose id this library has drawn.

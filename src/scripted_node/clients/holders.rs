@@ -148,16 +148,28 @@ async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
 }
 
 #[tokio::test]
-async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attempt() {
+async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attempt_at_a_node_that_serves() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
-    let client = || client(&[first.address.to_string(), second.address.to_string()]);
+    let writes = |port: &Port| {
+        port.script
+            .seen()
+            .iter()
+            .filter(|(request, _)| matches!(request, lograft_node::ClientRequest::Write(_)))
+            .count()
+    };
+    let grant = || v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() };
     first
         .script
         .fail_with(lograft_node::RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
-    let granted = client().grant(v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() }).await;
-    assert!(matches!(granted, Err(Error::UnknownOutcome(_))), "{granted:?}");
-    assert!(matches!(client().revoke(7).await, Err(Error::UnknownOutcome(_))));
-    assert_eq!(second.script.seen().len(), 0);
+    let of_first = client(&[first.address.to_string()]);
+    assert!(matches!(of_first.grant(grant()).await, Err(Error::UnknownOutcome(_))));
+    assert!(matches!(of_first.revoke(7).await, Err(Error::UnknownOutcome(_))));
+    assert_eq!(writes(&first), 2);
+    first.script.hold();
+    let of_both = || client(&[first.address.to_string(), second.address.to_string()]);
+    of_both().grant(grant()).await.unwrap();
+    of_both().revoke(7).await.unwrap();
+    assert_eq!((writes(&first), writes(&second)), (2, 2));
 }
 
 #[tokio::test]
