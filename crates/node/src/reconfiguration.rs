@@ -129,16 +129,14 @@ impl Reconfiguration {
         if is_done {
             return if is_settled { Ok(Plan::Done) } else { Err(under_way(index)) };
         }
-        if latest.is_joint() {
-            return Err(under_way(index));
-        }
         if next.voters.is_empty() {
             return Err("the last voter cannot go: promote another member first".to_owned());
         }
         if next.members.len() > MAX_MEMBERS {
             return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
         }
-        next.encode().map_err(|error| error.to_string())?;
+        // What is made of a joint configuration may be none.
+        next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(index) })?;
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
             Err(ChangeRefusal::NoQuorum { .. }) if is_new_in_role => return Ok(Plan::Wait),
