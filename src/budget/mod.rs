@@ -96,7 +96,8 @@ const REFLECTION_PLACES: usize = 50;
 /// One connection may fill the sending budget divided by this.
 const CONNECTION_SHARE: usize = 4;
 
-/// What the streams of one address may have sent ahead of their responses, in bytes.
+/// What the streams of one address may have sent ahead of their responses, in bytes: those of users, and
+/// apart from that those of reflection.
 ///
 /// 16 MiB: a million keep-alives.
 const BACKLOG_BYTES: usize = 16 << 20;
@@ -120,6 +121,7 @@ pub(crate) struct RequestBudget {
     streams: Arc<Pool>,
     public_streams: Arc<Pool>,
     backlog: Arc<Pool>,
+    public_backlog: Arc<Pool>,
     max_pending_bytes: usize,
     max_request_bytes: usize,
     /// The most that one connection may have in the sending budget.
@@ -158,7 +160,7 @@ pub(crate) struct RequestTicket {
     cost: Mutex<Option<Share>>,
     is_stream: AtomicBool,
     /// Of a stream of reflection, which the gRPC library serves by itself.
-    _place: Option<Share>,
+    public_place: Option<Share>,
     /// For the response.
     room: Mutex<Option<Room>>,
 }
@@ -204,6 +206,7 @@ impl RequestBudget {
             streams: Pool::new(STREAMS),
             public_streams: Pool::new(PUBLIC_STREAMS),
             backlog: Pool::new(BACKLOG_BYTES),
+            public_backlog: Pool::new(BACKLOG_BYTES),
             spare_bytes: receiving_bytes / 4 * 3,
             share_bytes: (sending_bytes / CONNECTION_SHARE).max(response_bytes),
             max_pending_bytes: limits.max_pending_bytes,
@@ -262,7 +265,7 @@ impl ConnectionBudget {
             connection: Arc::clone(self),
             cost: Mutex::new(Some(cost)),
             is_stream: AtomicBool::new(false),
-            _place: place,
+            public_place: place,
             room: Mutex::default(),
         }))
     }
@@ -401,7 +404,9 @@ impl RequestTicket {
     /// No room is left for them.
     pub(crate) fn backlog(&self, bytes: usize) -> Result<Share, RequestError> {
         let what = "the bytes that streams have sent ahead of their responses";
-        let share = self.connection.port.backlog.take(self.connection.address(), bytes);
+        let port = &self.connection.port;
+        let pool = if self.public_place.is_some() { &port.public_backlog } else { &port.backlog };
+        let share = pool.take(self.connection.address(), bytes);
         share.ok_or(RequestError::Overloaded { what, limit: BACKLOG_BYTES })
     }
 

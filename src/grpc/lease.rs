@@ -6,6 +6,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
+use tokio::sync::oneshot;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Streaming};
 
@@ -16,6 +17,7 @@ use crate::budget::tenants::{Share, Tenant};
 use crate::budget::{self, StreamTicket};
 use crate::proto::v1;
 use crate::proto::v1::lease_server::Lease;
+use crate::tasks::spawn;
 
 /// How many keep-alives of one stream may be under way. More wait in the connection.
 ///
@@ -124,15 +126,30 @@ impl KeepAlives {
 
     fn begin(&mut self, request: Result<v1::KeepAliveRequest, tonic::Status>, place: Option<Share>) {
         let (api, caller, ticket) = (self.api.clone(), self.caller.clone(), self.ticket.ticket());
+        let (mut respond, response) = oneshot::channel();
+        // A task of its own: this stream is polled only while its client reads, and what a keep-alive holds must come back.
+        spawn(async move {
+            let answered = async {
+                let answered = budget::within(ticket, api.keep_alive(request?, None));
+                Ok(match caller {
+                    Some(caller) => caller.scope(answered).await?,
+                    None => answered.await?,
+                })
+            };
+            tokio::select! {
+                answer = answered => drop(respond.send(answer)),
+                () = respond.closed() => {}
+            }
+        });
         self.under_way.push_back(Box::pin(async move {
             let _place = place;
-            let answered = budget::within(ticket, api.keep_alive(request?, None));
-            Ok(match caller {
-                Some(caller) => caller.scope(answered).await?,
-                None => answered.await?,
-            })
+            response.await.unwrap_or_else(|_| Err(stopping()))
         }));
     }
+}
+
+fn stopping() -> tonic::Status {
+    tonic::Status::unavailable("the node is shutting down: go on at another one")
 }
 
 impl Stream for KeepAlives {
@@ -143,7 +160,7 @@ impl Stream for KeepAlives {
             return Poll::Ready(None);
         }
         let answer = if self.stopping.as_mut().poll(context).is_ready() {
-            Some(Err(tonic::Status::unavailable("the node is shutting down: go on at another one")))
+            Some(Err(stopping()))
         } else {
             self.take_requests(context);
             ready!(self.under_way.poll_next_unpin(context))

@@ -413,6 +413,23 @@ async fn a_stranger_gets_no_stream_of_keep_alives() {
 }
 
 #[tokio::test]
+async fn keep_alives_whose_responses_nobody_reads_give_their_places_back() {
+    let (port, _) = port().await;
+    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", port.address)).unwrap();
+    let mut deaf = LeaseClient::new(endpoint.initial_stream_window_size(0).connect().await.unwrap());
+    let mut unread = Vec::new();
+    for _ in 0..20 {
+        let burst = tokio_stream::iter([v1::KeepAliveRequest { id: 7 }; 1000]);
+        unread.push(deaf.keep_alive(burst.chain(tokio_stream::pending())).await.unwrap());
+    }
+    let mut holder = LeaseClient::new(port.channel().await);
+    for _ in 0..20 {
+        let kept = holder.keep_alive(tokio_stream::once(v1::KeepAliveRequest { id: 7 })).await;
+        kept.unwrap().into_inner().message().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn streams_of_reflection_are_few_and_leave_holders_their_places() {
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
     let (port, _) = port().await;

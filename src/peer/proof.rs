@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::{self, OptionFuture, join_all};
 use lograft_node::{ClientRequest, Refusal};
-use lograft_types::{ClusterId, Member, Membership, NodeId};
+use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
@@ -87,10 +87,14 @@ impl Registry {
             let said = join_all(members.into_iter().map(ask));
             let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
             let said: Vec<_> = said.into_iter().flatten().collect();
-            let is_majority =
-                is_majority(actor.identity().node, &asked, &said) || matches!(confirmed, Some(Ok(_)));
-            let known = said.into_iter().flat_map(|(_, said)| said.members);
-            Arc::new(Heard { names: known.map(|member| member.name).collect(), is_majority })
+            if matches!(confirmed, Some(Ok(_))) {
+                let names = actor.members().await.into_iter().map(|member| member.name).collect();
+                return Arc::new(Heard { names, is_majority: true });
+            }
+            let is_majority = is_majority(actor.identity().node, &asked, &said);
+            let status = OptionFuture::from(node.as_ref().map(NodeHandle::status)).await.and_then(Result::ok);
+            let own_index = status.map_or(LogIndex::ZERO, |status| status.configuration_index);
+            Arc::new(Heard { names: names_since(own_index, said), is_majority })
         };
         // What was asked for so long ago has just arrived, if a member was silent.
         let heard = self.heard.since(Instant::now() - ANSWER - NEWS, ask).await;
@@ -98,6 +102,12 @@ impl Registry {
         let is_known = names.iter().any(|name| certificate.is_of(name, cluster));
         (is_known || *is_majority).then_some(is_known)
     }
+}
+
+/// The members of the configurations from this entry on. An older one may list a member that was removed since.
+fn names_since(index: LogIndex, said: Vec<(NodeId, Membership)>) -> BTreeSet<String> {
+    let newer = said.into_iter().filter(|(_, said)| said.index >= index);
+    newer.flat_map(|(_, said)| said.members).map(|member| member.name).collect()
 }
 
 /// Whether this node and those who have answered are a majority. Learners do not count: the members can change without them.
@@ -325,6 +335,16 @@ mod tests {
             let checked = proof.check(NodeId::new(77)).await;
             assert_eq!(checked.is_ok(), speaks, "one of {} has answered", others.len());
         }
+    }
+
+    #[test]
+    fn a_member_that_lags_brings_back_none_that_was_removed() {
+        let said = |index, name: &str| {
+            let members = [Member { id: NodeId::new(9), name: name.to_owned(), peer_urls: Vec::new() }];
+            (NodeId::new(2), Membership { index: LogIndex::new(index), ..Membership::first(&members) })
+        };
+        let names = names_since(LogIndex::new(7), vec![said(3, "removed"), said(9, "new")]);
+        assert_eq!(names, ["new".to_owned()].into());
     }
 
     #[test]
