@@ -35,6 +35,8 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// What the other members have said.
 #[derive(Debug)]
 struct Heard {
+    /// The members that this node knew when it asked.
+    asked: Vec<Member>,
     /// The members that they know.
     names: BTreeSet<String>,
     /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
@@ -71,36 +73,41 @@ impl Registry {
 
     /// Whether a certificate is of a member, according to the others; `None`: too few of them have answered.
     async fn has(&self, actor: &PeerHandle, certificate: &Certificate) -> Option<bool> {
-        let cluster = Some(actor.identity().cluster);
+        // What was asked for so long ago has just arrived, if a member was silent.
+        let mut heard = self.heard.since(Instant::now() - ANSWER - NEWS, self.ask(actor)).await;
+        if heard.asked != actor.members().await {
+            // It may name a member that was removed since.
+            heard = self.heard.since(Instant::now(), self.ask(actor)).await;
+        }
+        let is_known = heard.names.iter().any(|name| certificate.is_of(name, Some(actor.identity().cluster)));
+        (is_known || heard.is_majority).then_some(is_known)
+    }
+
+    /// Asks all other members: each of them may lag, too.
+    fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<Heard>> + Send + use<> {
         let (dialer, (name, incarnation), actor) = (self.dialer.clone(), self.own.clone(), actor.clone());
         let node = self.node.clone();
-        // Another one may lag, too, so all are asked.
-        let ask = async move {
+        async move {
             let ask = async |member: Member| {
                 let url = member.peer_urls.first()?;
                 let said = join::members(&dialer, &member.name, url, name.clone(), incarnation);
                 Some((member.id, timeout(ANSWER, said).await.ok()?.ok()?))
             };
-            let members = actor.members().await;
-            let asked: Vec<_> = members.iter().map(|member| member.id).collect();
+            let asked = actor.members().await;
             let barrier = node.as_ref().map(|node| node.request(ClientRequest::Barrier, Some(ANSWER)));
-            let said = join_all(members.into_iter().map(ask));
+            let said = join_all(asked.clone().into_iter().map(ask));
             let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
-            let said: Vec<_> = said.into_iter().flatten().collect();
             if matches!(confirmed, Some(Ok(_))) {
                 let names = actor.members().await.into_iter().map(|member| member.name).collect();
-                return Arc::new(Heard { names, is_majority: true });
+                return Arc::new(Heard { asked, names, is_majority: true });
             }
-            let is_majority = is_majority(actor.identity().node, &asked, &said);
+            let said: Vec<_> = said.into_iter().flatten().collect();
+            let ids: Vec<_> = asked.iter().map(|member| member.id).collect();
+            let is_majority = is_majority(actor.identity().node, &ids, &said);
             let status = OptionFuture::from(node.as_ref().map(NodeHandle::status)).await.and_then(Result::ok);
             let own_index = status.map_or(LogIndex::ZERO, |status| status.configuration_index);
-            Arc::new(Heard { names: names_since(own_index, said), is_majority })
-        };
-        // What was asked for so long ago has just arrived, if a member was silent.
-        let heard = self.heard.since(Instant::now() - ANSWER - NEWS, ask).await;
-        let Heard { names, is_majority } = &*heard;
-        let is_known = names.iter().any(|name| certificate.is_of(name, cluster));
-        (is_known || *is_majority).then_some(is_known)
+            Arc::new(Heard { asked, names: names_since(own_index, said), is_majority })
+        }
     }
 }
 
@@ -335,6 +342,18 @@ mod tests {
             let checked = proof.check(NodeId::new(77)).await;
             assert_eq!(checked.is_ok(), speaks, "one of {} has answered", others.len());
         }
+    }
+
+    #[tokio::test]
+    async fn what_was_heard_before_a_removal_counts_for_nothing_after_it() {
+        let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new());
+        let registry = registry.of(crate::scripted_node::node(Default::default()).0);
+        let Proof { certificate, actor, .. } = proof(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
+        let certificate = certificate.unwrap();
+        actor.knows(vec![Member { id: NodeId::new(2), name: "n2".to_owned(), peer_urls: Vec::new() }]);
+        assert_eq!(registry.has(&actor, &certificate).await, Some(true));
+        actor.knows(Vec::new());
+        assert_eq!(registry.has(&actor, &certificate).await, Some(false));
     }
 
     #[test]
