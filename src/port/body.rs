@@ -38,7 +38,7 @@ pub(crate) struct BodyRefusal {
 }
 
 impl BodyRefusal {
-    fn new(error: ApiError) -> Box<Self> {
+    fn boxed(error: ApiError) -> BoxError {
         Box::new(Self { status: error.clone().into(), error })
     }
 
@@ -95,11 +95,11 @@ where
                         let Self { ticket, received, .. } = &mut *self;
                         ticket
                             .receive(received, data.len())
-                            .map_err(|error| BodyRefusal::new(error.into()))?;
+                            .map_err(|error| BodyRefusal::boxed(error.into()))?;
                     }
                 }
                 if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
-                    *data = partial.add(std::mem::take(data)).map_err(BodyRefusal::new)?;
+                    *data = partial.add(std::mem::take(data)).map_err(BodyRefusal::boxed)?;
                 }
                 Poll::Ready(Some(Ok(frame)))
             }
@@ -117,7 +117,7 @@ where
                 }
                 let message =
                     format!("not applied: the body did not arrive within {} ms", timeout.as_millis());
-                Poll::Ready(Some(Err(BodyRefusal::new(ApiError::too_slow(message)))))
+                Poll::Ready(Some(Err(BodyRefusal::boxed(ApiError::too_slow(message)))))
             }
         }
     }
@@ -149,7 +149,7 @@ pub(super) fn read_ahead(body: axum::body::Body, ticket: Arc<RequestTicket>) -> 
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
                 let share =
                     (Arc::strong_count(&waiting) > 1).then(|| ticket.backlog(FRAME_BYTES + bytes.len()));
-                let share = share.transpose().map_err(|error| BodyRefusal::new(error.into()))?;
+                let share = share.transpose().map_err(|error| BodyRefusal::boxed(error.into()))?;
                 // A part of the library's buffer would keep all of it.
                 Ok((Bytes::copy_from_slice(&bytes), share, Arc::clone(&waiting)))
             });

@@ -8,7 +8,9 @@ use super::client;
 use crate::client::{Error, Lock};
 use crate::proto::v1;
 use crate::scripted_node::Port;
+use lograft_kv::Command;
 use lograft_node::limits::Limits;
+use lograft_node::{ClientRequest, RequestError};
 
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -135,13 +137,11 @@ async fn a_lease_is_granted_by_the_next_endpoint_if_one_hangs() {
 #[tokio::test]
 async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
-    first
-        .script
-        .fail_with(lograft_node::RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
     let client = client(&[first.address.to_string(), second.address.to_string()]);
     let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
     let on_its_way = first.script.seen().into_iter().find_map(|(request, _)| match request {
-        lograft_node::ClientRequest::Write(lograft_kv::Command::Grant { lease, .. }) => Some(lease.get()),
+        ClientRequest::Write(Command::Grant { lease, .. }) => Some(lease.get()),
         _ => None,
     });
     assert_ne!(on_its_way.expect("it was asked"), granted.id);
@@ -154,13 +154,13 @@ async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attemp
         port.script
             .seen()
             .iter()
-            .filter(|(request, _)| matches!(request, lograft_node::ClientRequest::Write(_)))
+            .filter(|(request, _)| {
+                matches!(request, ClientRequest::Write(Command::Grant { .. } | Command::Revoke { .. }))
+            })
             .count()
     };
     let grant = || v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() };
-    first
-        .script
-        .fail_with(lograft_node::RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
     let of_first = client(&[first.address.to_string()]);
     assert!(matches!(of_first.grant(grant()).await, Err(Error::UnknownOutcome(_))));
     assert!(matches!(of_first.revoke(7).await, Err(Error::UnknownOutcome(_))));
