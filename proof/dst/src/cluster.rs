@@ -17,7 +17,7 @@ use lograft_node::{HaltReason, Limits, RoleName, Status};
 use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
-use crate::faults::Faults;
+use crate::faults::{Fault, Faults};
 use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
@@ -419,6 +419,7 @@ impl Cluster {
         }
         for at in 0..self.nodes.len() {
             if self.runs(at) && self.simulation.disk(&self.data_dir(at)).has_stopped() {
+                *self.faults.struck.entry(Fault::CutAtChange).or_default() += 1;
                 self.kill(at, false);
                 let pause = Duration::from_millis(self.chance.between(100, RESTART_MS));
                 self.start_after(at, pause);

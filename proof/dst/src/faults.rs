@@ -23,8 +23,10 @@ const FULL_BYTES: u64 = 300 << 10;
 pub enum Fault {
     /// A node loses its power: pages that were not flushed are lost or torn.
     PowerCut,
-    /// A node loses its power, and again at a change of its disk while it starts, or soon after.
+    /// A node is to lose its power at a change of its disk while it starts, or soon after.
     CutStart,
+    /// That change has come, before anything was repaired. It has no number of its own.
+    CutAtChange,
     /// All nodes lose their power.
     Blackout,
     /// A process ends at once.
@@ -159,6 +161,7 @@ impl Cluster {
             Fault::LostDisk | Fault::OldDirectory | Fault::WrongAddress | Fault::Move => {
                 unreachable!("it needs an operator")
             }
+            Fault::CutAtChange => unreachable!("a start sets it, and the disk strikes"),
         }
     }
 
