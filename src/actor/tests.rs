@@ -51,22 +51,7 @@ fn bench_with(
     let reader = log.reader();
     let log = LogThread::spawn(log, on_report);
     let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
-    let config = NodeConfig {
-        identity: IDENTITY,
-        incarnation: 11,
-        added_index: LogIndex::ZERO,
-        name: "n1".to_owned(),
-        client_urls: Vec::new(),
-        is_restored: false,
-        listed_peers: Vec::new(),
-        peers_are_proved: true,
-        has_peer_tls: true,
-        feature_level: lograft_types::level::CURRENT,
-        limits,
-        raft: raft::Config::new(IDENTITY.node),
-        tick_ms: 1,
-        seed: 7,
-    };
+    let config = NodeConfig { limits, tick_ms: 1, ..NodeConfig::new(IDENTITY, 11, "n1") };
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
     let database = StartState::empty(&(1..=members).map(member).collect::<Vec<_>>());
     let disk = OpenedDisk { files, database, recovered, log, reader };
@@ -149,7 +134,7 @@ async fn time_passes_while_peers_speak_without_a_pause() {
 
 #[tokio::test]
 async fn pitfall_76_after_a_pause_the_node_hears_its_peers_before_it_counts_the_time() {
-    let Bench { mut actor, peers, .. } = bench(3, Limits::default());
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     // The timers of a thread that is busy do not run.
     std::thread::sleep(50 * actor.tick);
@@ -197,7 +182,7 @@ fn lost(actor: &mut Actor) -> Vec<NodeId> {
 #[tokio::test]
 async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
     let other = NodeId::new(3);
-    let Bench { mut actor, peers, .. } = bench(3, Limits::default());
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let (older, _older) = stream(&peers, PEER).await;
     let (newer, _newer) = stream(&peers, PEER).await;
     let (others, _others) = stream(&peers, other).await;
@@ -228,7 +213,7 @@ async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
 
 #[tokio::test]
 async fn each_answer_goes_back_on_the_stream_of_its_request() {
-    let Bench { mut actor, peers, .. } = bench(3, Limits::default());
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(PATIENCE);
     let (_, (_older, mut older)) = stream(&peers, PEER).await;
     let (ended, gone) = stream(&peers, PEER).await;
@@ -411,7 +396,7 @@ async fn pitfall_34_the_next_handshake_tells_a_peer_what_was_heard_of_its_disk()
 #[tokio::test]
 async fn votes_that_wait_for_the_disk_are_bounded_and_leave_nothing_behind() {
     let (reports, log_reports) = watch::channel(empty_report());
-    let Bench { mut actor, peers, .. } = bench_with(3, Limits::default(), log_reports, |_| {});
+    let Bench { mut actor, peers, _data, .. } = bench_with(3, Limits::default(), log_reports, |_| {});
     let mut clock = Clock::new(PATIENCE);
     let asking: Vec<_> = (1..=200)
         .map(|term| {

@@ -2,7 +2,7 @@
 
 use lograft_kv::Store;
 use lograft_raft as raft;
-use lograft_types::{EntryId, Identity, LogIndex, Member, Membership};
+use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
 use crate::database_file::SnapshotInfo;
 use crate::limits::Limits;
@@ -42,6 +42,26 @@ pub struct NodeConfig {
 }
 
 impl NodeConfig {
+    /// A first member of this version, whose peers have certificates, with the default limits and timing.
+    pub fn new(identity: Identity, incarnation: u64, name: &str) -> Self {
+        Self {
+            identity,
+            incarnation,
+            added_index: LogIndex::ZERO,
+            name: name.to_owned(),
+            client_urls: Vec::new(),
+            is_restored: false,
+            listed_peers: Vec::new(),
+            peers_are_proved: true,
+            has_peer_tls: true,
+            feature_level: level::CURRENT,
+            limits: Limits::default(),
+            raft: raft::Config::new(identity.node),
+            tick_ms: 10,
+            seed: 7,
+        }
+    }
+
     pub(crate) fn election_timeout_ms(&self) -> u64 {
         u64::from(self.raft.election_timeout_ticks) * self.tick_ms
     }

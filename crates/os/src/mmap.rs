@@ -11,6 +11,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 
 use memmap2::{Advice, MmapMut};
 
@@ -54,6 +55,11 @@ impl MappedFile {
     /// Makes the copied bytes durable: `fdatasync` of a mapped file covers the pages of its mapping.
     pub(crate) fn flush(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    /// Whether the file has no name any more.
+    pub(crate) fn is_removed(&self) -> io::Result<bool> {
+        Ok(self.file.metadata()?.nlink() == 0)
     }
 }
 

@@ -10,14 +10,14 @@
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use rustix::fs::{
-    Access, Advice, FallocateFlags, IFlags, access, fadvise, fallocate, ioctl_getflags, ioctl_setflags,
-    statvfs,
+    Access, Advice, AtFlags, CWD, FallocateFlags, IFlags, StatxFlags, access, fadvise, fallocate,
+    ioctl_getflags, ioctl_setflags, makedev, statvfs, statx,
 };
 use rustix::io::Errno;
 
@@ -40,7 +40,12 @@ pub struct RealOs;
 
 /// A mapped segment.
 #[derive(Debug)]
-pub struct RealSegment(MappedFile);
+pub struct RealSegment {
+    file: MappedFile,
+    path: PathBuf,
+    /// The file's device, and its number there.
+    id: (u64, u64),
+}
 
 /// A file open for reading.
 #[derive(Debug)]
@@ -112,7 +117,9 @@ impl Os for RealOs {
     fn map(&self, path: &Path) -> io::Result<RealSegment> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         hold(&file)?;
-        Ok(RealSegment(MappedFile::new(file)?))
+        let metadata = file.metadata()?;
+        let id = (metadata.dev(), metadata.ino());
+        Ok(RealSegment { file: MappedFile::new(file)?, path: path.to_owned(), id })
     }
 
     fn create(&self, path: &Path) -> io::Result<RealOutput> {
@@ -252,17 +259,36 @@ fn fill(path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
     file.sync_all()
 }
 
+impl RealSegment {
+    /// Checks that the next start would find what was written. Somebody may have removed the data directory, or put another
+    /// one in its place. One that was only moved still has the writes, and can be put back.
+    fn check_name(&self) -> io::Result<()> {
+        // Whoever asks for the times of a file has the kernel keep them exactly, at a cost to each write.
+        let what = match statx(CWD, &self.path, AtFlags::empty(), StatxFlags::INO) {
+            Ok(there) if (makedev(there.stx_dev_major, there.stx_dev_minor), there.stx_ino) != self.id => {
+                "another file has taken its place"
+            }
+            Err(Errno::NOENT) if self.file.is_removed()? => "it was removed",
+            Ok(_) | Err(_) => return Ok(()),
+        };
+        Err(io::Error::other(format!(
+            "{what} while the node ran, so writes to it would be lost: never replace or remove the files of a running node"
+        )))
+    }
+}
+
 impl Segment for RealSegment {
     fn size_bytes(&self) -> u64 {
-        self.0.size_bytes()
+        self.file.size_bytes()
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.0.write(offset, bytes)
+        self.file.write(offset, bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.file.flush()?;
+        self.check_name()
     }
 }
 

@@ -59,21 +59,10 @@ impl Bench {
         let log = LogThread::spawn(log, move |report| drop(reports.send_replace(report)));
         let member = |id: NodeId, peer_urls| Member { id, name: format!("n{id}"), peer_urls };
         let config = NodeConfig {
-            identity: IDENTITY,
-            incarnation: INCARNATION,
-            added_index: LogIndex::ZERO,
-            name: "n1".to_owned(),
-            client_urls: Vec::new(),
-            is_restored: false,
-            listed_peers: Vec::new(),
-            peers_are_proved: true,
-            has_peer_tls: true,
-            feature_level: lograft_types::level::CURRENT,
             limits: Limits { request_timeout_ms: 60_000, ..Limits::default() },
             // It never campaigns.
             raft: raft::Config { election_timeout_ticks: 100_000, ..raft::Config::new(IDENTITY.node) },
-            tick_ms: 10,
-            seed: 7,
+            ..NodeConfig::new(IDENTITY, INCARNATION, "n1")
         };
         let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
         let database = StartState::empty(&[

@@ -88,16 +88,6 @@ impl Life {
     fn begin(choices: &mut Unstructured<'_>) -> Self {
         let count = 1 + u64::from(choices.byte() % 5);
         let config = NodeConfig {
-            identity: Identity { cluster: CLUSTER, node: SELF },
-            incarnation: 11,
-            added_index: LogIndex::ZERO,
-            name: "n1".to_owned(),
-            client_urls: Vec::new(),
-            is_restored: false,
-            listed_peers: Vec::new(),
-            peers_are_proved: true,
-            has_peer_tls: true,
-            feature_level: lograft_types::level::CURRENT,
             limits: Limits {
                 entry_cache_bytes: 256,
                 snapshot_count: 2,
@@ -111,8 +101,8 @@ impl Life {
                 max_inflight_messages: 2,
                 ..raft::Config::new(SELF)
             },
-            tick_ms: 10,
             seed: u64::from(choices.byte()),
+            ..NodeConfig::new(Identity { cluster: CLUSTER, node: SELF }, 11, "n1")
         };
         let members: Vec<Member> = (1..=count).map(member).collect();
         let database = StartState::empty(&members);

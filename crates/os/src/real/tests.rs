@@ -83,8 +83,7 @@ fn a_mapped_file_that_is_removed_keeps_its_size() {
     large(&path);
     let mut mapped = RealOs.map(&path).unwrap();
     RealOs.remove(&path).unwrap();
-    mapped.write(4 * FREE_BURST_BYTES - 1, b"x").unwrap();
-    mapped.flush().unwrap();
+    mapped.write(4 * FREE_BURST_BYTES - 1, b"x").expect("a store past the end would raise SIGBUS");
 }
 
 #[test]
@@ -140,4 +139,18 @@ fn a_level_that_cannot_be_made_durable_is_refused() {
     let fail = |_: &Path| Err(io::Error::other("the disk failed"));
     make_dir(temporary.path(), fail).unwrap();
     make_dir(&temporary.path().join("a"), fail).unwrap_err();
+}
+
+#[test]
+fn a_flush_fails_if_the_next_start_would_not_find_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, moved) = (dir.path().join("segment"), dir.path().join("moved"));
+    RealOs.prepare(&path, b"", 4096).unwrap();
+    let mut segment = RealOs.map(&path).unwrap();
+    fs::rename(&path, &moved).unwrap();
+    segment.flush().expect("it can be put back");
+    fs::copy(&moved, &path).unwrap();
+    assert!(segment.flush().unwrap_err().to_string().starts_with("another file has taken its place"));
+    [&path, &moved].into_iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert!(segment.flush().unwrap_err().to_string().starts_with("it was removed"));
 }
