@@ -105,6 +105,9 @@ impl Signer {
 }
 
 impl Command {
+    /// Changes nothing. A leader appends it to see who writes.
+    pub const NOTHING: Self = Self::Forget { through: Revision::new(0) };
+
     /// The user on whose behalf it is, and what they want done.
     pub fn by(&self) -> (Option<&Signer>, &Self) {
         match self {

@@ -24,8 +24,8 @@
 //! | `leases`, `deletion_expiry` | the clocks that the state machine lacks |
 //! | `operator_log` | what was logged last |
 //!
-//! Parts read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `feature_level`, `failure` and
-//! `status` are rules without state. `event`, `request`, `peer` and `halt` define what goes in and out.
+//! Parts read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`, `feature_level`,
+//! `failure` and `status` are rules without state. `event`, `request`, `peer` and `halt` define what goes in and out.
 //!
 //! # Invariants
 //! - The writes of one turn form one batch; its linearizable reads share one confirmation.
@@ -42,6 +42,7 @@ mod config;
 mod credit;
 mod database_file;
 mod deletion_expiry;
+mod disk_probe;
 mod event;
 mod failure;
 mod feature_level;

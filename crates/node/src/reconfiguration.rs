@@ -17,8 +17,10 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::cluster_view::ClusterView;
+use crate::disk_probe::{self, DiskProbe, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
+use crate::pending::WaiterId;
 
 /// A restored cluster begins at least this many revisions after its backup, and at most twice as many.
 ///
@@ -50,6 +52,7 @@ pub(crate) struct Reconfiguration {
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
+    probe: Option<DiskProbe>,
 }
 
 impl Reconfiguration {
@@ -59,6 +62,7 @@ impl Reconfiguration {
             caught_up_ticks: BTreeMap::new(),
             raised_in: None,
             role_since_ms: 0,
+            probe: None,
         }
     }
 
@@ -127,7 +131,7 @@ impl Reconfiguration {
             is_done &= !self.apply_change(view, &mut next, change)?;
         }
         if is_done {
-            return if is_settled { Ok(Plan::Done) } else { Err(under_way(index)) };
+            return if is_settled { Ok(Plan::Done) } else { Err(under_way(view, index)) };
         }
         if next.voters.is_empty() {
             return Err("the last voter cannot go: promote another member first".to_owned());
@@ -136,7 +140,7 @@ impl Reconfiguration {
             return Err(format!("a cluster has at most {MAX_MEMBERS} members: remove one first"));
         }
         // What is made of a joint configuration may be none.
-        next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(index) })?;
+        next.encode().map_err(|error| if is_settled { error.to_string() } else { under_way(view, index) })?;
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
             Err(ChangeRefusal::NoQuorum { .. }) if is_new_in_role => return Ok(Plan::Wait),
@@ -149,6 +153,21 @@ impl Reconfiguration {
             return Ok(Plan::HandOver(to));
         }
         Ok(Plan::Change(next))
+    }
+
+    /// Whether the disks are known to work that a request needs for this joint configuration.
+    pub(crate) fn probe_result(
+        &self,
+        view: ClusterView<'_>,
+        request: WaiterId,
+        next: &Membership,
+    ) -> ProbeResult {
+        disk_probe::judge(self.probe, view, request, &configuration(next))
+    }
+
+    /// A probe was appended.
+    pub(crate) const fn probed(&mut self, probe: DiskProbe) {
+        self.probe = Some(probe);
     }
 
     /// Makes one change to `next`. Returns whether it has any effect.
@@ -435,10 +454,9 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
 /// know better.
 fn missing_for(view: ClusterView<'_>, next: &Membership) -> Option<String> {
     let missing = view.raft.may_gain_votes(&configuration(next).without_outgoing()).err()?;
-    let names: Vec<_> = missing.into_iter().map(|id| view.name_of(id)).collect();
     Some(format!(
         "{}, which is down: without it, a cluster with one more voter could stop; start it or remove it",
-        names.join(", ")
+        names_of(view, missing)
     ))
 }
 
@@ -458,24 +476,37 @@ fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
                 names.join(", ")
             )
         }
-        ChangeRefusal::UnderWay { index } => under_way(index),
+        ChangeRefusal::UnderWay { index } => under_way(view, index),
         ChangeRefusal::NotNext => unreachable!("every plan begins with today's voters"),
         ChangeRefusal::Behind { node, match_index, last_index } => format!(
             "{} is too far behind to vote ({match_index} of {last_index} entries): promote it when it has caught up",
             view.name_of(node)
         ),
-        ChangeRefusal::NoQuorum { missing } => {
-            let names: Vec<_> = missing.into_iter().map(|id| view.name_of(id).to_owned()).collect();
-            format!(
-                "no majority could commit it; down or too far behind: {}: start them, look at their disks, or remove them first",
-                names.join(", ")
-            )
-        }
+        ChangeRefusal::NoQuorum { missing } => no_majority(view, missing),
     }
 }
 
-fn under_way(index: LogIndex) -> String {
-    format!("another change has not ended yet (entry {index}): try again in a moment")
+/// Why a change is refused that needs these voters.
+pub(crate) fn no_majority(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
+    format!(
+        "no majority could commit it; down, too far behind, or unable to write: {}: start them, look at their disks, or \
+         remove them first",
+        names_of(view, missing)
+    )
+}
+
+fn under_way(view: ClusterView<'_>, index: LogIndex) -> String {
+    let advice = match view.raft.can_commit() {
+        Ok(()) => "try again in a moment".to_owned(),
+        Err(missing) => {
+            format!("it waits for {}: start them, or look at their disks", names_of(view, missing))
+        }
+    };
+    format!("another change has not ended yet (entry {index}): {advice}")
+}
+
+fn names_of(view: ClusterView<'_>, ids: BTreeSet<NodeId>) -> String {
+    ids.into_iter().map(|id| view.name_of(id)).collect::<Vec<_>>().join(", ")
 }
 
 /// Adds an id to a sorted list.

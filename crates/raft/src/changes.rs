@@ -50,7 +50,7 @@ pub enum ChangeRefusal {
     },
     /// The voters that keep up now are too few to commit anything.
     NoQuorum {
-        /// The voters that are silent or far behind, or that lag and cannot write.
+        /// The voters that are silent or far behind, or that cannot write.
         missing: BTreeSet<NodeId>,
     },
 }
@@ -103,12 +103,38 @@ impl Raft {
         {
             return Err(ChangeRefusal::Behind { node, match_index: match_index(node), last_index });
         }
-        let keeps_up = |voter| self.keeps_up(voter);
-        if next.vote_result(|voter| Some(keeps_up(voter))) != VoteResult::Won {
-            let missing = next.voters().into_iter().filter(|&voter| !keeps_up(voter)).collect();
-            return Err(ChangeRefusal::NoQuorum { missing });
-        }
-        Ok(())
+        // A cluster that takes writes must still take them. One that does not may need the change to get rid of a full disk.
+        let is_full = |voter| leader.progress(voter).is_some_and(|peer| peer.disk_full());
+        let has_room = |voter| self.keeps_up(voter) && !is_full(voter);
+        let takes_writes = majority(now, has_room).is_ok();
+        majority(next, |voter| if takes_writes { has_room(voter) } else { self.keeps_up(voter) })
+            .map_err(|missing| ChangeRefusal::NoQuorum { missing })
+    }
+
+    /// On a leader: checks that enough voters keep up to commit the next entry.
+    ///
+    /// # Errors
+    /// The voters that are silent or far behind, or that cannot write.
+    pub fn can_commit(&self) -> Result<(), BTreeSet<NodeId>> {
+        let is_fit = |voter| {
+            self.as_leader().and_then(|leader| leader.progress(voter)).is_none_or(|peer| peer.can_lead())
+        };
+        majority(self.log.configuration(), |voter| self.keeps_up(voter) && is_fit(voter))
+    }
+
+    /// On a leader: checks that an entry of its own term is durable on a majority of this configuration.
+    ///
+    /// # Errors
+    /// The voters that have not flushed it.
+    pub fn is_durable_for(
+        &self,
+        configuration: &Configuration,
+        index: LogIndex,
+    ) -> Result<(), BTreeSet<NodeId>> {
+        majority(configuration, |voter| match self.progress(voter) {
+            Some((match_index, _)) => match_index >= index,
+            None => voter == self.config.id && self.persisted_index() >= index,
+        })
     }
 
     /// On a leader: whether the cluster may get these voters without being asked. If some of today's voters are silent, the
@@ -183,4 +209,12 @@ impl Raft {
     pub(super) fn is_retired(&self) -> bool {
         !self.log.configuration().is_voter(self.config.id) && self.log.configuration_index() <= self.commit
     }
+}
+
+/// Checks that the voters which count are a majority. The error has the others.
+fn majority(configuration: &Configuration, counts: impl Fn(NodeId) -> bool) -> Result<(), BTreeSet<NodeId>> {
+    if configuration.vote_result(|voter| Some(counts(voter))) == VoteResult::Won {
+        return Ok(());
+    }
+    Err(configuration.voters().into_iter().filter(|&voter| !counts(voter)).collect())
 }

@@ -89,7 +89,9 @@ impl Store {
             },
             Command::Txn(txn) => self.run_txn(user, txn, next),
             Command::Forget { through } => {
-                mark!(DeletionsForgotten);
+                if *command != Command::NOTHING {
+                    mark!(DeletionsForgotten);
+                }
                 self.deletions.forget((*through).min(self.revision));
                 Effect::Noted
             }

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use lograft_kv::Command;
 use lograft_raft::{HandoverRefusal, Input};
 use lograft_types::{EntryId, LogIndex, Membership};
 
 use super::Node;
 use super::step::StepPayloads;
 use crate::credit::Admission;
+use crate::disk_probe::{DiskProbe, ProbeResult};
 use crate::event::{Effects, ForwardResponse};
 use crate::halt::HaltReason;
 use crate::memberships::configuration;
@@ -92,11 +94,7 @@ impl Node {
                     self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
                 Ok(Plan::Change(membership)) => match self.credit.admit_configuration(&membership) {
-                    Admission::Now => {
-                        let entry = EntryId::new(self.raft.term(), membership.index);
-                        self.pending.proposed(waiter, entry);
-                        self.configure(membership, effects);
-                    }
+                    Admission::Now => self.begin_change(waiter, membership, effects),
                     Admission::Never => {
                         self.fail(waiter, RequestError::DiskFull { node: self.config.name.clone() }, effects);
                     }
@@ -109,6 +107,29 @@ impl Node {
             // A leader that has been replaced does not know the latest members.
             let id = self.pending.confirm(unchanged);
             self.step(Input::Read { id }, StepPayloads::Nothing, effects);
+        }
+    }
+
+    /// Appends the joint configuration that a request asks for, once the disks are known to work that it needs. Until then, the
+    /// request stays parked.
+    fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
+        let entry = EntryId::new(self.raft.term(), membership.index);
+        match self.reconfiguration.probe_result(view!(self), waiter, &membership) {
+            ProbeResult::Passed => {
+                self.pending.proposed(waiter, entry);
+                self.configure(membership, effects);
+            }
+            ProbeResult::Due => {
+                if self.propose_own([Command::NOTHING], effects) == 1 {
+                    let appended_ms = self.pending.now_ms();
+                    self.reconfiguration.probed(DiskProbe { entry, appended_ms, after: waiter });
+                }
+            }
+            ProbeResult::Open => {}
+            ProbeResult::Failed(missing) => {
+                let why = reconfiguration::no_majority(view!(self), missing);
+                self.fail(waiter, RequestError::NotChanged(why), effects);
+            }
         }
     }
 

@@ -47,6 +47,8 @@ pub(super) struct Bench {
     pub(super) halt: Option<HaltReason>,
     /// These say in their responses that their disks are full.
     pub(super) full_peers: Vec<NodeId>,
+    /// These say that they cannot lead, as one whose disk is stuck does.
+    pub(super) unfit_peers: Vec<NodeId>,
 }
 
 impl Bench {
@@ -61,20 +63,9 @@ impl Bench {
     /// A node with what its disk held, in the cluster of the database file.
     pub(super) fn started(database: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
         let config = NodeConfig {
-            identity: Identity { cluster: CLUSTER, node: N1 },
-            incarnation: 11,
-            added_index: LogIndex::ZERO,
-            name: "n1".to_owned(),
-            client_urls: Vec::new(),
-            is_restored: false,
-            listed_peers: Vec::new(),
-            peers_are_proved: true,
             has_peer_tls: false,
-            feature_level: lograft_types::level::CURRENT,
             limits,
-            raft: raft::Config::new(N1),
-            tick_ms: 10,
-            seed: 7,
+            ..NodeConfig::new(Identity { cluster: CLUSTER, node: N1 }, 11, "n1")
         };
         let report = LogReport { credit_bytes: PLENTY, segment_bytes: 1 << 20, ..LogReport::default() };
         Self {
@@ -83,6 +74,7 @@ impl Bench {
             tokens: 0,
             reply_tos: 0,
             full_peers: Vec::new(),
+            unfit_peers: Vec::new(),
             client_responses: Vec::new(),
             forward_responses: Vec::new(),
             peer_responses: Vec::new(),
@@ -313,7 +305,7 @@ impl Bench {
             term: request.term,
             request_id: request.request_id,
             read_round: request.read_round,
-            can_lead: true,
+            can_lead: !self.unfit_peers.contains(&from),
             disk_full: self.full_peers.contains(&from),
             result,
         });

@@ -33,6 +33,12 @@ fn everybody_has_it(bench: &mut Bench) {
     bench.persist();
 }
 
+/// The leader and these peers flush the entry that comes before a change of the voters.
+fn flush_probe(bench: &mut Bench, peers: &[NodeId]) {
+    bench.persist();
+    peers.iter().for_each(|&id| bench.acknowledge_everything(id));
+}
+
 fn change(changes: Vec<MemberChange>) -> ClientRequest {
     ClientRequest::ChangeMembers(changes)
 }
@@ -92,6 +98,7 @@ fn a_new_leader_hears_from_all_members_before_it_says_that_no_majority_could_com
     let removed = bench.ask(change(vec![remove("n2")]));
     assert_eq!((bench.response_to(removed), appended(&bench).len()), (None, 1), "n3 may answer yet");
     bench.acknowledge_everything(N3);
+    flush_probe(&mut bench, &[N3]);
     assert!(appended(&bench).last().is_some_and(Membership::is_joint), "n1 and n3 are a majority");
 
     let mut bench = led_with_n2();
@@ -100,7 +107,59 @@ fn a_new_leader_hears_from_all_members_before_it_says_that_no_majority_could_com
         bench.ticks(10);
         bench.acknowledge_heartbeat(N2);
     }
-    assert!(why_not(&bench, removed).starts_with("no majority could commit it; down or too far behind: n3"));
+    assert!(why_not(&bench, removed).contains("too far behind, or unable to write: n3:"));
+}
+
+#[test]
+fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
+    let mut bench = leading();
+    let before = appended(&bench);
+    let removed = bench.ask(change(vec![remove("n2")]));
+    flush_probe(&mut bench, &[N2]);
+    for _ in 0..21 {
+        bench.ticks(10);
+        [N2, N3].into_iter().for_each(|id| bench.acknowledge_heartbeat(id));
+    }
+    assert!(why_not(&bench, removed).contains("unable to write: n3:"), "{}", why_not(&bench, removed));
+    assert_eq!(appended(&bench), before);
+
+    // What an earlier probe has shown says nothing about now.
+    bench.acknowledge_everything(N3);
+    bench.ask(change(vec![remove("n2")]));
+    assert_eq!(appended(&bench), before);
+    flush_probe(&mut bench, &[N3]);
+    assert!(appended(&bench).last().is_some_and(Membership::is_joint));
+}
+
+#[test]
+fn a_voter_is_not_replaced_beside_one_whose_disk_is_full() {
+    let mut bench = leading();
+    bench.full_peers = vec![N3];
+    (0..20).for_each(|_| everybody_has_it(&mut bench));
+    let replaced = bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));
+    assert!(why_not(&bench, replaced).contains("unable to write: n3:"), "{}", why_not(&bench, replaced));
+
+    // Without room on a majority, a change is the way out.
+    bench.full_peers = vec![N2, N3];
+    everybody_has_it(&mut bench);
+    bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));
+    flush_probe(&mut bench, &[N2, N3]);
+    assert!(appended(&bench).last().is_some_and(Membership::is_joint));
+}
+
+#[test]
+fn a_change_that_cannot_end_names_whom_it_waits_for() {
+    let mut bench = leading();
+    bench.ask(change(vec![remove("n2")]));
+    flush_probe(&mut bench, &[N2, N3]);
+    let second = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    assert!(why_not(&bench, second).ends_with("try again in a moment"), "{}", why_not(&bench, second));
+    bench.persist();
+    bench.unfit_peers = vec![N3];
+    bench.ticks(6);
+    bench.acknowledge_heartbeat(N3);
+    let third = bench.ask(change(vec![add("n4", "http://n4:1")]));
+    assert!(why_not(&bench, third).contains("it waits for n3:"), "{}", why_not(&bench, third));
 }
 
 #[test]
@@ -142,12 +201,14 @@ fn a_member_comes_gets_a_vote_and_goes_again() {
     bench.ticks(6);
     bench.acknowledge_everything(id);
     let promoted = bench.ask(change(vec![promote("n4")]));
+    flush_probe(&mut bench, &[N2, N3]);
     everybody_has_it(&mut bench);
     everybody_has_it(&mut bench);
     let membership = changed(&bench, promoted).expect("it has caught up");
     assert_eq!((membership.voters.len(), membership.learners.len()), (4, 0));
 
     let removed = bench.ask(change(vec![remove(&id.to_string())]));
+    flush_probe(&mut bench, &[N2, N3]);
     let joint = appended(&bench).pop().expect("the joint configuration");
     assert!(joint.outgoing.contains(&id) && joint.member(id).is_some(), "it still counts");
     everybody_has_it(&mut bench);
@@ -166,6 +227,7 @@ fn a_dead_member_is_replaced_in_one_change() {
         bench.acknowledge_heartbeat(N2);
     }
     let token = bench.ask(change(vec![remove("n3"), add("n3", "http://n3:2")]));
+    flush_probe(&mut bench, &[N2]);
     let joint = appended(&bench).pop().expect("the joint configuration");
     assert_eq!(names(&joint, &joint.voters), ["n1", "n2"]);
     assert_eq!(names(&joint, &joint.learners), ["n3"]);
@@ -396,7 +458,7 @@ fn a_change_that_nobody_could_commit_is_refused() {
     let why = why_not(&bench, token);
     assert_eq!(
         why,
-        "no majority could commit it; down or too far behind: n3: start them, look at their disks, or remove them first"
+        "no majority could commit it; down, too far behind, or unable to write: n3: start them, look at their disks, or remove them first"
     );
 }
 

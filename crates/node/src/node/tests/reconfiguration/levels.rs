@@ -39,6 +39,7 @@ fn the_status_shows_who_is_known_by_which_directory() {
     assert_eq!((new.learner, new.pinned, new.incarnation), (true, false, 0));
     assert_eq!((new.added_index, new.feature_level, new.leaving), (LogIndex::new(3), 0, false));
     bench.ask(change(vec![remove("n3")]));
+    flush_probe(&mut bench, &[N2]);
     let status = bench.node.status();
     let leaving: Vec<_> = status.members.iter().filter(|member| member.leaving).map(|it| &*it.name).collect();
     assert_eq!(leaving, ["n3"], "until the final configuration is in the log");
