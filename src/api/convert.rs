@@ -163,6 +163,7 @@ pub fn status_response(status: Status, version: &str) -> v1::StatusResponse {
         refused_messages: status.refused_messages,
         disk_full: status.disk_full,
         disk_stuck: status.disk_stuck,
+        feature_level: status.feature_level.into(),
         all_pinned: status.all_pinned,
         configuration_index: status.configuration_index.get(),
         ports: Vec::new(),

@@ -100,8 +100,14 @@ impl<'a> Cluster<'a> {
         leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
     }
 
+    /// In the middle of a change, those who stay need a majority of their own. If they lack it, only they count.
     fn voters(&self) -> Voters<'a> {
-        let all: Vec<_> = self.members().iter().filter(|member| !member.learner).collect();
+        let staying = self.voters_among(|member| !member.leaving);
+        if staying.is_lost() { staying } else { self.voters_among(|_| true) }
+    }
+
+    fn voters_among(&self, counts: impl Fn(&v1::Member) -> bool) -> Voters<'a> {
+        let all: Vec<_> = self.members().iter().filter(|member| !member.learner && counts(member)).collect();
         let is_running = |member: &&v1::Member| self.status_of(member.id).is_some();
         let (running, missing): (Vec<_>, Vec<_>) = all.iter().copied().partition(is_running);
         let is_down = |member: &&v1::Member| self.silence(member).is_some_and(|silence| silence.is_down());
@@ -244,7 +250,7 @@ impl<'a> Cluster<'a> {
         leader: Option<(u64, u64)>,
     ) -> Vec<Finding> {
         let mut findings = self.of_reach(member);
-        findings.extend(self.of_following(member, status, leader));
+        findings.extend(self.of_level(status).or_else(|| self.of_following(member, status, leader)));
         findings.extend(Self::of_machine(&member.name, status));
         findings.extend(self.of_progress(member, status));
         findings.into_iter().map(|finding| finding.of(&member.name)).collect()
@@ -279,6 +285,19 @@ impl<'a> Cluster<'a> {
             findings.push(Finding { grade, member: None, text });
         }
         findings
+    }
+
+    /// A member that was started with an older version than the cluster needs.
+    fn of_level(&self, status: &v1::StatusResponse) -> Option<Finding> {
+        let own = status.members.iter().find(|member| member.id == node_id(status))?.feature_level;
+        let needed = self.statuses().map(|status| status.feature_level).max()?;
+        (own < needed).then(|| {
+            Finding::wrong(format!(
+                "{} runs version {} with feature level {own}, and the cluster uses {needed}, so the others refuse it: start it \
+                 with a newer version",
+                status.name, status.version
+            ))
+        })
     }
 
     /// Whether a member that runs follows the leader.

@@ -345,3 +345,26 @@ fn the_sections_that_are_named_exist() {
         assert!(page.contains(&format!("\n### {section}\n")), "{section}");
     }
 }
+
+#[test]
+fn a_member_that_was_downgraded_too_far_is_told_to_be_upgraded() {
+    let at_level = |id, feature_level| {
+        let mut status = v1::StatusResponse { feature_level, ..node(id) };
+        status.members.iter_mut().for_each(|member| member.feature_level = feature_level);
+        at_home(status)
+    };
+    let answers = [at_level(1, 9), at_level(2, 9), at_level(3, 8)];
+    assert_found(&answers, &["Wrong n3 runs version 1 with feature level 8", "uses 9", "a newer version"]);
+}
+
+#[test]
+fn in_the_middle_of_a_removal_the_voters_that_stay_need_a_majority_of_their_own() {
+    let removing_n3 = |id| {
+        let mut status = without_leader(id);
+        status.members[2].leaving = true;
+        at_home(status)
+    };
+    let answers = [removing_n3(1), refused("n2:2379"), removing_n3(3)];
+    assert_found(&answers, &["Wrong no majority runs", "2 of 2 voters must run", "bring back n2"]);
+    assert!(!found(&answers).contains("member replace"), "the members cannot change");
+}

@@ -187,7 +187,8 @@ fn a_status_has_its_latencies_by_stage() {
            "pending_requests":0,"refused_messages":0,"disk_full":false,"database_index":0,"database_size_bytes":0,
            "all_pinned":false,"configuration_index":0,
            "ports":[{"of":"peers","tls":true,"certificate_expires":5},{"of":"","tls":false}],
-           "warnings":[],"leases":0,"p99_us":{"flush":2,"mailbox":1},"clock_ms":0,"disk_stuck":false}"#,
+           "warnings":[],"leases":0,"p99_us":{"flush":2,"mailbox":1},"clock_ms":0,"disk_stuck":false,
+           "feature_level":0}"#,
     );
     let silent = v1::OtherMember { name: "n3".into(), status: None, error: "down".into() };
     assert_written(&silent, r#"{"name":"n3","error":"down"}"#);
