@@ -64,7 +64,7 @@ impl Outlets {
 
     /// Replaces the set of peers.
     pub(super) fn set(&mut self, peers: Vec<Member>) {
-        self.known.send_replace(Some(peers.clone()));
+        self.known.send_replace(Some(peers.as_slice().into()));
         let is_gone = |id: &NodeId, _: &mut Outlet| !peers.iter().any(|peer| peer.id == *id);
         for (_, gone) in self.peers.extract_if(.., is_gone) {
             gone.outbox.close();

@@ -62,7 +62,7 @@ pub(crate) struct CallWaiting {
 }
 
 /// The peers that the node knows; `None` before its first turn.
-pub(super) type KnownPeers = watch::Sender<Option<Vec<Member>>>;
+pub(super) type KnownPeers = watch::Sender<Option<Arc<[Member]>>>;
 
 /// How streams and links reach the actor. Its methods wait while the actor lags.
 #[derive(Clone, Debug)]
@@ -110,18 +110,17 @@ impl PeerHandle {
 
     /// The name of this peer, if the node knows it.
     pub(crate) async fn name_of(&self, peer: NodeId) -> Option<String> {
-        let found = self.members().await.into_iter().find(|member| member.id == peer);
-        found.map(|member| member.name)
+        self.members().await.iter().find(|member| member.id == peer).map(|member| member.name.clone())
     }
 
     /// From now on, the node knows these.
     #[cfg(test)]
     pub(crate) fn knows(&self, members: Vec<Member>) {
-        self.known.send_replace(Some(members));
+        self.known.send_replace(Some(members.into()));
     }
 
     /// The other members that the node knows.
-    pub(crate) async fn members(&self) -> Vec<Member> {
+    pub(crate) async fn members(&self) -> Arc<[Member]> {
         let mut known = self.known.subscribe();
         known
             .wait_for(Option::is_some)

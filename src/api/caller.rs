@@ -410,6 +410,12 @@ impl Api {
                     let right = lacks(level::RIGHTS).or_else(|| lacks(level::OWNER));
                     right.map_or(Denial::OfLease, Denial::Forbidden)
                 }
+                Refusal::NoLease(lease) if user.is_some() && self.audit.is_some() => {
+                    if let Ok((_, store)) = self.view(Consistency::Serializable, timeout).await {
+                        self.note_foreign_lease(&store, *lease, Act::of(&sent, None));
+                    }
+                    return Ok(answer);
+                }
                 _ => return Ok(answer),
             };
             return Err(self.refuse(denial, &sent, timeout).await);
@@ -527,6 +533,16 @@ impl Api {
         })
     }
 
+    /// Notes a refusal if the caller has asked for the lease of another user. They are told only that there is no such lease.
+    pub(super) fn note_foreign_lease(&self, store: &Store, lease: LeaseId, change: Option<Act>) {
+        if let Some(audit) = &self.audit
+            && store.lease(lease).is_some()
+            && !has_lease(store, lease)
+        {
+            audit.refused(budget::from(), self.acting(None), change);
+        }
+    }
+
     /// Counts and notes a request that the rights refuse. `change`: what it would have changed.
     fn denied(&self, error: ApiError, change: Option<Act>) -> ApiError {
         self.denials.count(&error);
@@ -602,7 +618,12 @@ impl Api {
             let user = caller.as_ref().ok_or(Denial::Nobody).and_then(|caller| caller.user(access));
             judged = match user.map(str::to_owned) {
                 Err(denial) => Err(denial),
-                Ok(user) if store.lease_for(Some(&user), lease).is_none() => Ok(Some(header)),
+                Ok(user) if store.lease_for(Some(&user), lease).is_none() => {
+                    if consistency == Consistency::Linearizable {
+                        self.note_foreign_lease(&store, lease, None);
+                    }
+                    Ok(Some(header))
+                }
                 Ok(user) => {
                     let bytes = KEY_BYTES * store.count_attached(lease);
                     let _place = self.place_for(bytes, timeout).await?;

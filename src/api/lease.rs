@@ -99,6 +99,7 @@ impl Api {
             let (_, store) =
                 self.view(Consistency::Linearizable, timeout).await.map_err(ApiError::not_applied)?;
             if known_user(&store).is_some() && !has_lease(&store, lease) {
+                self.note_foreign_lease(&store, lease, None);
                 return Err(ApiError::refused(&Refusal::NoLease(lease)));
             }
             if self.may_not_grant() && store.count_attached(lease) > 0 {
@@ -180,6 +181,7 @@ impl Api {
         // The lease is judged by a state that is as new as what the leader has said.
         let (_, store) = self.view(Consistency::Linearizable, timeout).await?;
         let user = self.user(store.guard().map(AsRef::as_ref))?;
+        self.note_foreign_lease(&store, lease, None);
         let time = time.filter(|_| store.lease_for(user.as_deref(), lease).is_some());
         let time = time.ok_or_else(|| ApiError::no_lease(lease))?;
         let (kvs, more) = if ask.keys {

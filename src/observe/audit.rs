@@ -7,7 +7,7 @@
 //! If the log is required (`--audit-log-required`), a change is noted before it is made, too, and refused if that fails.
 //!
 //! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next refusal of the same user that has a
-//! line says how many there were.
+//! line says how many there were. If none follows within [`OMITTED_TOLD_AFTER`], or the node stops, a line says only that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata, OpenOptions};
@@ -15,7 +15,8 @@ use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
 use lograft_node::ClientRequest;
@@ -24,6 +25,7 @@ use serde::Serialize;
 use tracing::error;
 
 use crate::observe::rate_limited_log::{RateLimitedLog, RecentLines};
+use crate::tasks::spawn;
 use crate::tls::{Certificate, today};
 
 /// So many certificates are told apart. After more, each of them is news again.
@@ -34,6 +36,9 @@ const MAX_REFUSED_CHARS: usize = 200;
 
 /// It names at most so many keys, and as many ranges.
 const MAX_REFUSED_KEYS: usize = 4;
+
+/// Refusals without a line of their own are counted in the log after this time at the latest.
+const OMITTED_TOLD_AFTER: Duration = Duration::from_secs(10);
 
 tokio::task_local! {
     /// The method and the path of the request that is being served.
@@ -49,6 +54,8 @@ pub(crate) struct Audit {
     failures: RateLimitedLog,
     /// The refusals of each user. So nobody uses up the lines of others.
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
+    /// [`OMITTED_TOLD_AFTER`], except in tests.
+    omitted_told_after: Duration,
     /// What is wrong with the file.
     problems: RecentLines,
     /// The certificates that were shown since the start, by [`Certificate::id`].
@@ -61,6 +68,8 @@ struct Refusals {
     lines: RecentLines,
     /// Those without a line since the last one.
     omitted: u64,
+    /// A task waits to tell their number.
+    is_timed: bool,
 }
 
 /// The file that is open.
@@ -119,6 +128,7 @@ impl Audit {
             is_required,
             failures: RateLimitedLog::default(),
             refusals: Mutex::default(),
+            omitted_told_after: OMITTED_TOLD_AFTER,
             problems: RecentLines::default(),
             certificates: Mutex::default(),
         })
@@ -149,10 +159,10 @@ impl Audit {
     }
 
     /// Notes that the rights have refused the request that is being served. `change`: what it would have changed.
-    pub(crate) fn refused(&self, from: Option<IpAddr>, user: Option<String>, change: Option<Act>) {
+    pub(crate) fn refused(self: &Arc<Self>, from: Option<IpAddr>, user: Option<String>, change: Option<Act>) {
         let of = ASKED.try_with(Clone::clone).ok().flatten();
         let act = Act { user, change: "refused", of, ..change.unwrap_or_default() }.shortened();
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals();
         let own = refusals.entry(act.user.clone()).or_default();
         if !own.lines.is_news(format!(
             "{from:?} {:?} {:?} {:?}",
@@ -161,11 +171,36 @@ impl Audit {
             act.ranges.first()
         )) {
             own.omitted += 1;
+            if !std::mem::replace(&mut own.is_timed, true) {
+                let (audit, delay) = (Arc::downgrade(self), self.omitted_told_after);
+                spawn(async move {
+                    tokio::time::sleep(delay).await;
+                    if let Some(audit) = audit.upgrade() {
+                        audit.tell_omitted(act.user);
+                    }
+                });
+            }
             return;
         }
         let omitted = std::mem::take(&mut own.omitted);
         drop(refusals);
         self.note(from, &Act { omitted, ..act }, None);
+    }
+
+    /// Notes how many refusals of a user have had no line, if any.
+    fn tell_omitted(&self, user: Option<String>) {
+        let mut refusals = self.refusals();
+        let own = refusals.entry(user.clone()).or_default();
+        own.is_timed = false;
+        let omitted = std::mem::take(&mut own.omitted);
+        drop(refusals);
+        if omitted > 0 {
+            self.note(None, &Act { user, change: "refused", omitted, ..Act::default() }, None);
+        }
+    }
+
+    fn refusals(&self) -> MutexGuard<'_, BTreeMap<Option<String>, Refusals>> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Notes that somebody has shown this certificate, if it is for the first time.
@@ -220,6 +255,13 @@ impl Audit {
             }
             Err(_) => {}
         }
+    }
+}
+
+impl Drop for Audit {
+    fn drop(&mut self) {
+        let users: Vec<_> = self.refusals().keys().cloned().collect();
+        users.into_iter().for_each(|user| self.tell_omitted(user));
     }
 }
 
@@ -433,11 +475,32 @@ mod tests {
         assert!(line.ends_with(&format!("{expected}\n")), "{line}");
     }
 
-    #[test]
-    fn a_refusal_has_a_short_line_and_those_without_one_count_for_their_own_user() {
+    #[tokio::test]
+    async fn refusals_without_a_line_are_counted_although_no_other_one_follows() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
-        let audit = Audit::open(&path, false).unwrap();
+        let mut audit = Audit::open(&path, false).unwrap();
+        audit.omitted_told_after = Duration::ZERO;
+        let audit = Arc::new(audit);
+        let last_line = || std::fs::read_to_string(&path).unwrap().lines().last().unwrap().to_owned();
+        (0..4).for_each(|_| audit.refused(None, Some("eve".to_owned()), None));
+        let told = async {
+            while lines(&path) < 2 {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), told).await.expect("a second line");
+        assert!(last_line().contains(r#""user":"eve","change":"refused","omitted":3"#), "{}", last_line());
+        audit.refused(None, Some("eve".to_owned()), None);
+        drop(audit);
+        assert!(last_line().contains(r#""omitted":1"#), "{}", last_line());
+    }
+
+    #[tokio::test]
+    async fn a_refusal_has_a_short_line_and_those_without_one_count_for_their_own_user() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let audit = Arc::new(Audit::open(&path, false).unwrap());
         let long = Op::Delete { key: vec![1; 4096].into(), prev_kv: false };
         let txn = Command::Txn(Txn { success: vec![long; 128], ..Txn::default() });
         let read = || Some(Act::of_read(&KeyRange::only(&Bytes::from_static(b"k"))));
@@ -515,7 +578,7 @@ mod tests {
     async fn a_flood_of_refusals_is_a_few_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
-        let audit = Audit::open(&path, false).unwrap();
+        let audit = Arc::new(Audit::open(&path, false).unwrap());
         for number in 0..10_000 {
             let asked = Some(format!("GET /v1/kv/{}", number % 2000));
             Audit::scope(asked, async { audit.refused(None, Some("ann".to_owned()), None) }).await;

@@ -32,11 +32,15 @@ const NEWS: Duration = Duration::from_secs(1);
 /// How long each of them may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
+/// The sender of a stream who is no known member has to prove itself again after this time: it may have been believed only
+/// because nobody else answered.
+const BELIEF_LASTS: Duration = Duration::from_secs(2);
+
 /// What the other members have said.
 #[derive(Debug)]
 struct Heard {
     /// The members that this node knew when it asked.
-    asked: Vec<Member>,
+    asked: Arc<[Member]>,
     /// The members that they know.
     names: BTreeSet<String>,
     /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
@@ -95,10 +99,10 @@ impl Registry {
             };
             let asked = actor.members().await;
             let barrier = node.as_ref().map(|node| node.request(ClientRequest::Barrier, Some(ANSWER)));
-            let said = join_all(asked.clone().into_iter().map(ask));
+            let said = join_all(asked.iter().cloned().map(ask));
             let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
             if matches!(confirmed, Some(Ok(_))) {
-                let names = actor.members().await.into_iter().map(|member| member.name).collect();
+                let names = actor.members().await.iter().map(|member| member.name.clone()).collect();
                 return Arc::new(Heard { asked, names, is_majority: true });
             }
             let said: Vec<_> = said.into_iter().flatten().collect();
@@ -132,17 +136,30 @@ pub(super) struct Proof {
     certificate: Option<Arc<Certificate>>,
     actor: PeerHandle,
     registry: Option<Arc<Registry>>,
-    /// The last sender whose name was checked.
-    checked: Option<NodeId>,
-    /// The members when an unknown sender was last believed. No removal will ever name its id, so it is asked for its proof
-    /// again whenever they change.
-    believed_among: Option<Vec<Member>>,
+    belief: Option<Belief>,
+}
+
+/// The last sender that was believed. It is asked for its proof again whenever the members change: whether the node takes it
+/// for removed depends on what it has said about itself, which may be a lie.
+#[derive(Clone, Debug)]
+struct Belief {
+    from: NodeId,
+    among: Arc<[Member]>,
+    /// `None`: the sender is one of those members.
+    until: Option<Instant>,
+}
+
+impl Belief {
+    fn holds(&self, from: NodeId, members: &Arc<[Member]>) -> bool {
+        let is_fresh = self.until.is_none_or(|until| Instant::now() < until);
+        self.from == from && Arc::ptr_eq(&self.among, members) && is_fresh
+    }
 }
 
 impl Proof {
     pub(super) fn of<T>(request: &Request<T>, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
         let certificate = request.extensions().get().cloned();
-        Self { certificate, actor: actor.clone(), registry, checked: None, believed_among: None }
+        Self { certificate, actor: actor.clone(), registry, belief: None }
     }
 
     /// Whether the sender has shown a certificate.
@@ -155,20 +172,22 @@ impl Proof {
     /// # Errors
     /// [`Refusal::OtherCertificate`]
     pub(super) async fn check(&mut self, from: NodeId) -> Result<(), Refusal> {
-        let Some(certificate) = self.certificate.clone().filter(|_| self.checked != Some(from)) else {
-            return Ok(());
-        };
+        let Some(certificate) = &self.certificate else { return Ok(()) };
         let members = self.actor.members().await;
-        if let Some(member) = members.iter().find(|member| member.id == from) {
+        if self.belief.as_ref().is_some_and(|belief| belief.holds(from, &members)) {
+            return Ok(());
+        }
+        let member = members.iter().find(|member| member.id == from);
+        if let Some(member) = member {
             self.check_name(&member.name)?;
-            self.checked = Some(from);
-        } else if self.believed_among.as_ref() != Some(&members) {
-            let was_removed = self.believed_among.as_ref().is_some_and(|before| self.names_one_of(before));
-            if !self.names_one_of(&members) && (was_removed || !self.is_of_somebody(&certificate).await) {
+        } else if !self.names_one_of(&members) {
+            let was_removed = self.belief.as_ref().is_some_and(|before| self.names_one_of(&before.among));
+            if was_removed || !self.is_of_somebody(certificate).await {
                 return Err(self.refusal_of_unknown());
             }
-            self.believed_among = Some(members);
         }
+        let until = member.is_none().then(|| Instant::now() + BELIEF_LASTS);
+        self.belief = Some(Belief { from, among: members, until });
         Ok(())
     }
 
@@ -244,7 +263,7 @@ mod tests {
         let certificate = Some(Arc::new(Certificate::read(certificate.der()).unwrap()));
         let actor = PeerHandle::new(IDENTITY, INCARNATION).0;
         actor.knows(Vec::new());
-        Proof { certificate, actor, registry: None, checked: None, believed_among: None }
+        Proof { certificate, actor, registry: None, belief: None }
     }
 
     fn dns(name: &str) -> SanType {
@@ -376,11 +395,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_removed_member_keeps_no_stream_that_it_opened_under_another_id() {
+    async fn a_removed_member_keeps_no_stream_whatever_it_has_said_about_itself() {
+        // Under another id, n2 may have been replaced.
+        for from in [2, 77].map(NodeId::new) {
+            let mut proof = proof(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
+            proof.actor.knows(vec![Member {
+                id: NodeId::new(2),
+                name: "n2".to_owned(),
+                peer_urls: Vec::new(),
+            }]);
+            assert!(proof.check(from).await.is_ok());
+            proof.actor.knows(Vec::new());
+            assert!(proof.check(from).await.is_err(), "as {from}");
+        }
+    }
+
+    #[tokio::test]
+    async fn who_was_believed_while_nobody_answered_is_refused_once_the_node_is_current() {
+        let (node, script) = crate::scripted_node::node(Default::default());
+        script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 1000 });
+        let registry =
+            |node| Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new()).of(node);
         let mut proof = proof(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
-        proof.actor.knows(vec![Member { id: NodeId::new(2), name: "n2".to_owned(), peer_urls: Vec::new() }]);
-        assert!(proof.check(NodeId::new(77)).await.is_ok(), "n2 may have been replaced");
-        proof.actor.knows(Vec::new());
+        proof.registry = Some(Arc::new(registry(node)));
+        assert!(proof.check(NodeId::new(77)).await.is_ok());
+        proof.registry = Some(Arc::new(registry(crate::scripted_node::node(Default::default()).0)));
+        let until = proof.belief.as_mut().and_then(|belief| belief.until.as_mut()).expect("it has an end");
+        *until -= BELIEF_LASTS;
         assert!(proof.check(NodeId::new(77)).await.is_err());
     }
 }

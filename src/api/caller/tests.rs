@@ -460,6 +460,31 @@ async fn every_act_has_its_user_in_the_audit_log() {
 }
 
 #[tokio::test]
+async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let api = guarded().await;
+    let grant = v1::GrantRequest { ttl_ms: 1000, id: 8, ..Default::default() };
+    named("root").scope(api.grant(grant, None)).await.unwrap();
+    for attempt in ["keep-alive", "ttl", "revoke"] {
+        for (id, user, lines) in [(6, "ann", 0), (8, "ann", 1), (8, "eyes", 1)] {
+            let path = dir.path().join(format!("{attempt} {id} {user}"));
+            let api = api.clone().with_audit(Some(Arc::new(Audit::open(&path, false).unwrap())));
+            let ttl = v1::TimeToLiveRequest { id, ..Default::default() };
+            let asked = async {
+                match attempt {
+                    "keep-alive" => drop(api.keep_alive(v1::KeepAliveRequest { id }, None).await),
+                    "ttl" => drop(api.time_to_live(ttl, None).await),
+                    _ => drop(api.revoke(v1::RevokeRequest { id }, None).await),
+                }
+            };
+            named(user).scope(asked).await;
+            let refusal = format!(r#""user":"{user}","change":"refused""#);
+            assert_eq!(std::fs::read_to_string(&path).unwrap().matches(&refusal).count(), lines, "{path:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_changed_that_cannot_be_noted_if_the_log_is_required() {
     for is_required in [false, true] {
         let (api, script) = scripted_node::api(Limits::default());
