@@ -3,12 +3,12 @@
 //! A fault that never strikes and a branch that is never taken prove nothing. So the branches that matter carry a
 //! mark, and a long run fails if it never reached one of them.
 //!
-//! In a build with debug assertions, each mark counts per thread how often it was reached. In any other build a mark
-//! compiles to nothing.
+//! Each mark counts per thread how often it was reached. That is one addition, so every build does it, and the program that
+//! is proved is the one that people get.
 
 use std::cell::Cell;
 
-/// Counts that this branch was taken, in builds that count marks.
+/// Counts that this branch was taken.
 #[macro_export]
 macro_rules! mark {
     ($mark:ident) => {
@@ -149,9 +149,6 @@ marks! {
     LogReachesBack: "after older segments were removed, a record replaces entries that were in them",
 }
 
-/// Whether this build counts marks.
-pub const COUNTED: bool = cfg!(debug_assertions);
-
 thread_local! {
     static REACHED: [Cell<u64>; Mark::ALL.len()] = const { [const { Cell::new(0) }; Mark::ALL.len()] };
 }
@@ -159,9 +156,7 @@ thread_local! {
 /// Counts that a mark was reached on this thread; [`mark!`](crate::mark) calls it.
 #[inline]
 pub fn count(mark: Mark) {
-    if COUNTED {
-        REACHED.with(|reached| reached[mark as usize].set(reached[mark as usize].get() + 1));
-    }
+    REACHED.with(|reached| reached[mark as usize].set(reached[mark as usize].get() + 1));
 }
 
 /// How often each mark was reached on this thread since the last call, in the order of [`Mark::ALL`].

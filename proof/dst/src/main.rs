@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use clap::{Parser, ValueEnum};
 use lograft_dst::faults::Fault;
 use lograft_dst::play::{Scenario, Summary, Workload};
-use lograft_types::marks;
 
 /// A long run tells its progress after so many seeds.
 const PROGRESS_SEEDS: u64 = 250;
@@ -160,13 +159,13 @@ fn is_sound(runs: &[(Scenario, Summary)]) -> bool {
 fn totals(runs: &[&Summary]) -> String {
     let sum = |of: fn(&Summary) -> u64| runs.iter().map(|run| of(run)).sum::<u64>();
     let reached: BTreeSet<_> = runs.iter().flat_map(|run| &run.marks).collect();
-    let marks = if marks::COUNTED { format!(" {} marks,", reached.len()) } else { String::new() };
     format!(
-        "{} seeds, {} simulated minutes, {} responses judged, {} faults,{marks} {} failed",
+        "{} seeds, {} simulated minutes, {} responses judged, {} faults, {} marks, {} failed",
         runs.len(),
         sum(|run| run.ms) / 60_000,
         sum(|run| run.judged),
         sum(|run| run.faults.values().sum()),
+        reached.len(),
         sum(|run| run.violation.is_some().into()),
     )
 }

@@ -4,7 +4,7 @@
 //! failure says how to replay it; the seeds mean the same here and there.
 
 use lograft_sim::{bits, images};
-use lograft_types::marks::{COUNTED, Mark};
+use lograft_types::marks::Mark;
 
 const JOBS: usize = 2;
 /// What `cargo test` tries.
@@ -21,21 +21,18 @@ fn pitfall_60_71_73_what_was_promised_survives_every_power_cut_and_those_in_reco
     // A run in which little happens proves little.
     assert!(counts.images > 1_000 && counts.kills > 50 && counts.second_crashes > 2_000, "{counts:?}");
     assert!(counts.torn > 500, "power cuts tore too few writes: {counts:?}");
-    // A build without debug assertions does not count coverage marks.
-    if COUNTED {
-        for mark in [
-            Mark::TornTail,
-            Mark::RollEnded,
-            Mark::RollStarted,
-            Mark::SegmentRolled,
-            Mark::UnfinishedSegment,
-            Mark::StartNotSynced,
-            Mark::SegmentRemoved,
-            Mark::LogReachesBack,
-            Mark::InstallFinished,
-        ] {
-            assert!(counts.reached(mark) > 0, "never reached: {}", mark.meaning());
-        }
+    for mark in [
+        Mark::TornTail,
+        Mark::RollEnded,
+        Mark::RollStarted,
+        Mark::SegmentRolled,
+        Mark::UnfinishedSegment,
+        Mark::StartNotSynced,
+        Mark::SegmentRemoved,
+        Mark::LogReachesBack,
+        Mark::InstallFinished,
+    ] {
+        assert!(counts.reached(mark) > 0, "never reached: {}", mark.meaning());
     }
 }
 

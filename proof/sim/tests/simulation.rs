@@ -5,7 +5,7 @@
 //! one_seed`. The program `lograft-sim` plays more of them, and shortens failures.
 
 use lograft_sim::{Scenario, Summary, Trace, attempt, run};
-use lograft_types::marks::{COUNTED, Mark};
+use lograft_types::marks::Mark;
 
 /// What `cargo test` plays.
 const EVERYDAY_SEEDS: u64 = 800;
@@ -56,7 +56,7 @@ fn assert_lively(summaries: &[Summary]) {
 fn assert_marks(summaries: &[Summary], may_miss: usize) {
     let count = |mark: &Mark| summaries.iter().map(|run| run.marks[*mark as usize]).sum::<u64>();
     let missed: Vec<_> = Mark::ALL.iter().filter(|mark| count(mark) == 0).collect();
-    assert!(!COUNTED || missed.len() <= may_miss, "never reached: {missed:?}");
+    assert!(missed.len() <= may_miss, "never reached: {missed:?}");
 }
 
 #[test]

@@ -380,7 +380,7 @@ fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
         Mark::LearnerAsks,
         Mark::LeaderRetired,
     ] {
-        assert!(!marks::COUNTED || reached[mark as usize] > 0, "no seed has reached: {}", mark.meaning());
+        assert!(reached[mark as usize] > 0, "no seed has reached: {}", mark.meaning());
     }
 }
 

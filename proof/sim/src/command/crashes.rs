@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use clap::Args;
-use lograft_types::marks::{self, Mark};
+use lograft_types::marks::Mark;
 
 use super::{Jobs, Outcome, row, say};
 use crate::images::{self, Counts};
@@ -57,7 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     let mut failed = failure.is_some();
     if let Some(failure) = &failure {
         text += &format!("\n{failure}\n");
-    } else if marks::COUNTED && counts.recoveries >= RECOVERIES_FOR_MARKS {
+    } else if counts.recoveries >= RECOVERIES_FOR_MARKS {
         for mark in MARKS.into_iter().filter(|mark| counts.reached(*mark) == 0) {
             failed = true;
             text += &format!("never reached: {mark:?}: {}\n", mark.meaning());

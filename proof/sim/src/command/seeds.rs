@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use lograft_types::marks::{self, Mark};
+use lograft_types::marks::Mark;
 
 use super::{Jobs, Outcome, row, say};
 use crate::campaign::{self, Failure, Totals};
@@ -88,10 +88,6 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     if let Err(error) = arguments.scenario(0) {
         return say(&format!("{error}\n"), Outcome::BadArguments);
     }
-    if arguments.marks && !marks::COUNTED {
-        let error = "--marks: this build does not count coverage marks: build it without --release\n";
-        return say(error, Outcome::BadArguments);
-    }
     let started = Instant::now();
     let deadline = arguments.minutes.map(|minutes| started + Duration::from_secs(60 * minutes));
     let enough = || deadline.is_some_and(|deadline| Instant::now() >= deadline);
@@ -104,9 +100,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     if let Some(failure) = failure {
         code = Outcome::Failed;
         text.push_str(&report(failure, arguments));
-    } else if arguments.marks
-        || marks::COUNTED && arguments.minutes.is_none() && totals.seeds >= SEEDS_FOR_MARKS
-    {
+    } else if arguments.marks || arguments.minutes.is_none() && totals.seeds >= SEEDS_FOR_MARKS {
         for mark in totals.unreached() {
             code = Outcome::Failed;
             let _ = writeln!(text, "never reached: {mark:?}: {}", mark.meaning());
