@@ -14,6 +14,7 @@
 
 use std::convert::Infallible;
 use std::future::{Future, pending, poll_fn, ready};
+use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -191,15 +192,8 @@ async fn serve_stream(
     let budget = Arc::new(ConnectionBudget::new(port.budget.clone(), remote.from));
     let mut http = http(port.audience.max_streams());
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
-    let (spoken, leaving) = (Arc::new(OnceLock::new()), Arc::new(AtomicBool::new(false)));
-    let without_tls = port.tls.is_none().then(|| Arc::clone(&port.handshakes));
-    let mut preface = Preface {
-        matched: 0,
-        spoken: Arc::clone(&spoken),
-        without_tls,
-        frames: None,
-        budget: Arc::clone(&budget),
-    };
+    let mut preface = Preface::new(&port, Arc::clone(&budget));
+    let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
     let stream = InspectReader::new(stream, move |bytes: &[u8]| preface.hear(bytes));
     let stream = PacedStream::new(stream, Arc::clone(&budget));
     let is_client = port.audience == Audience::Clients;
@@ -208,19 +202,13 @@ async fn serve_stream(
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
-    let (mut idle, mut begun_before, mut stopped) = (Duration::ZERO, 0, false);
+    let (mut idle, mut stopped) = (IdleTime::default(), false);
     // Connections that were opened together must not all end together.
     let mut aged = pin!(sleep(timeouts.age.mul_f64(rand::random_range(0.75..1.0))));
     let mut cut = pin!(None);
     let result = loop {
         tokio::select! {
-            result = poll_fn(|context| {
-                let served = served.as_mut().poll(context);
-                match stream.send(context) {
-                    Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error.into())),
-                    _ => served,
-                }
-            }) => break result,
+            result = poll_fn(|context| and_sent(served.as_mut().poll(context), stream.send(context))) => break result,
             () = &mut first, if !first.is_elapsed() => {
                 if spoken.get().is_none() {
                     debug!("closing a connection that has not said what it speaks");
@@ -232,10 +220,7 @@ async fn serve_stream(
                     debug!("closing a connection that does not read its responses");
                     return;
                 }
-                let (open, begun) = budget.count();
-                let quiet = open == 0 && begun == begun_before;
-                (idle, begun_before) = (if quiet { idle + timeouts.unread } else { Duration::ZERO }, begun);
-                if idle >= timeouts.idle {
+                if idle.after(timeouts.unread, &budget) >= timeouts.idle {
                     debug!("ending a connection without requests");
                     served.as_mut().graceful_shutdown();
                 }
@@ -264,6 +249,32 @@ async fn serve_stream(
     };
     if let Err(error) = result {
         debug!(error, "a connection ended");
+    }
+}
+
+/// A connection has ended once it is served, or what it has written cannot be sent.
+fn and_sent(served: Poll<Result<(), BoxError>>, sent: Poll<io::Result<()>>) -> Poll<Result<(), BoxError>> {
+    match sent {
+        Poll::Ready(Err(error)) if served.is_pending() => Poll::Ready(Err(error.into())),
+        _ => served,
+    }
+}
+
+/// How long a connection has had no request.
+#[derive(Default)]
+struct IdleTime {
+    lasted: Duration,
+    /// How many requests had begun at the last look.
+    begun: usize,
+}
+
+impl IdleTime {
+    /// This period has passed since the last look.
+    fn after(&mut self, period: Duration, budget: &ConnectionBudget) -> Duration {
+        let (open, begun) = budget.count();
+        let is_quiet = open == 0 && begun == self.begun;
+        *self = Self { lasted: if is_quiet { self.lasted + period } else { Duration::ZERO }, begun };
+        self.lasted
     }
 }
 
@@ -434,6 +445,11 @@ struct Preface {
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
+    fn new(port: &Port, budget: Arc<ConnectionBudget>) -> Self {
+        let without_tls = port.tls.is_none().then(|| Arc::clone(&port.handshakes));
+        Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, budget }
+    }
+
     fn hear(&mut self, bytes: &[u8]) {
         if let Some(handshakes) = self.without_tls.take()
             && bytes.first() == Some(&HANDSHAKE)

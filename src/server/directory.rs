@@ -212,7 +212,19 @@ pub(super) async fn become_member(
     let outcome = newcomer.ask(&mut called, &awaited).await;
     // The ports are bound again when the node serves.
     ports.shutdown().await;
-    directory.update(match outcome? {
+    directory.update(member_meta(config, new, outcome?, directory.path())?)?;
+    Ok(())
+}
+
+/// What the new directory at `path` says about its node once the others have answered.
+fn member_meta(
+    config: &ServerConfig,
+    new: Meta,
+    outcome: JoinResult,
+    path: &Path,
+) -> Result<Meta, StartError> {
+    let is_restored = new.standing == Standing::Restored;
+    Ok(match outcome {
         JoinResult::Founder(others) => founder(config, new, &others)?,
         // The others have counted on this directory, and have begun.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
@@ -220,7 +232,7 @@ pub(super) async fn become_member(
         }
         JoinResult::Joined(_) if is_restored => {
             let why = "its cluster exists already: a node that joins it needs an empty directory";
-            return Err(ConfigError::OtherDirectory(format!("{}: {why}", directory.path().display())).into());
+            return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
         }
         JoinResult::Joined(Joined {
             identity: Identity { cluster, node },
@@ -240,8 +252,7 @@ pub(super) async fn become_member(
                 ..new
             }
         }
-    })?;
-    Ok(())
+    })
 }
 
 /// The other members of a restored cluster by name: where the settings list them, or where the restore was told.

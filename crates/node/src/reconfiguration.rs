@@ -177,14 +177,6 @@ impl Reconfiguration {
         next: &mut Membership,
         change: &MemberChange,
     ) -> Result<bool, String> {
-        let known = |next: &Membership, named: &str| match next.find(named) {
-            Some(member) => Ok(member.clone()),
-            None => {
-                let names: BTreeSet<_> = next.members.iter().map(|member| &*member.name).collect();
-                let names: Vec<_> = names.into_iter().collect();
-                Err(format!("{named} is no member: the members are {}", names.join(", ")))
-            }
-        };
         match change {
             MemberChange::Add { name, peer_urls, no_auto_promote } => {
                 let member = ConfiguredMember {
@@ -200,7 +192,7 @@ impl Reconfiguration {
                 self.add(view, next, member)
             }
             MemberChange::Promote { member } => {
-                let member = known(next, member)?;
+                let member = member_named(next, member)?;
                 if next.voters.contains(&member.id) {
                     return Ok(false);
                 }
@@ -209,7 +201,7 @@ impl Reconfiguration {
                 Ok(true)
             }
             MemberChange::Remove { member } => {
-                let member = known(next, member)?;
+                let member = member_named(next, member)?;
                 next.learners.retain(|id| *id != member.id);
                 next.voters.retain(|id| *id != member.id);
                 // A voter stays in the list until the final configuration.
@@ -219,7 +211,7 @@ impl Reconfiguration {
                 Ok(true)
             }
             MemberChange::Pin { name, incarnation, feature_level } => {
-                let id = known(next, name)?.id;
+                let id = member_named(next, name)?.id;
                 let needed = next.feature_level;
                 let member = next.member_mut(id).expect("it was found");
                 if member.incarnation == *incarnation {
@@ -236,7 +228,7 @@ impl Reconfiguration {
                 Ok(true)
             }
             MemberChange::Update { member, peer_urls } => {
-                let member = known(next, member)?;
+                let member = member_named(next, member)?;
                 reachable(view, next, &member.name, peer_urls)?;
                 let member = next.member_mut(member.id).expect("it was found");
                 let before = std::mem::replace(&mut member.peer_urls, peer_urls.clone());
@@ -347,6 +339,14 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
     let lowest = membership.members.iter().map(|member| member.feature_level).min();
     membership.feature_level = lowest.unwrap_or_default();
     Some(membership)
+}
+
+/// The member with this name or id.
+fn member_named(membership: &Membership, named: &str) -> Result<ConfiguredMember, String> {
+    membership.find(named).cloned().ok_or_else(|| {
+        let names: BTreeSet<_> = membership.members.iter().map(|member| &*member.name).collect();
+        format!("{named} is no member: the members are {}", Vec::from_iter(names).join(", "))
+    })
 }
 
 /// A joint configuration without any change yet.

@@ -81,6 +81,17 @@ impl Node {
                 return;
             }
         };
+        self.on_read(token, read, consistency, timeout_ms, effects);
+    }
+
+    fn on_read(
+        &mut self,
+        token: ClientToken,
+        read: Read,
+        consistency: Consistency,
+        timeout_ms: u64,
+        effects: &mut Effects,
+    ) {
         match consistency {
             Consistency::Linearizable => self.pending.park(Operation::Read { read, token }, timeout_ms),
             // A List may take a while, so one turn does not serve all of them. While the map is being replaced, no read
