@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Parser;
-use lograft::bench::{Found, Load, Part, Plan, Target};
+use lograft::bench::{KeyContent, Load, Part, Plan, Target};
 use lograft::client::{Client, Error};
 use tonic::transport::{Channel, Endpoint};
 
@@ -112,11 +112,11 @@ impl Target for Etcd {
         Ok(answer.header.unwrap_or_default().revision.unsigned_abs())
     }
 
-    async fn get(&self, key: String, serializable: bool) -> Result<Option<Found>, Error> {
+    async fn get(&self, key: String, serializable: bool) -> Result<Option<KeyContent>, Error> {
         let mut answer: RangeResponse =
             self.call("/etcdserverpb.KV/Range", Range { key, serializable }).await?;
         let kv = answer.kvs.pop();
-        Ok(kv.map(|kv| Found { value: kv.value, mod_revision: kv.mod_revision.unsigned_abs() }))
+        Ok(kv.map(|kv| KeyContent { value: kv.value, mod_revision: kv.mod_revision.unsigned_abs() }))
     }
 }
 

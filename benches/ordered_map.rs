@@ -17,12 +17,12 @@ use std::process::Command;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_kv::{OrderedMap, Versioned};
+use lograft_kv::{OrderedMap, VersionedValue};
 use lograft_types::{LeaseId, Revision};
 use rustix::time::{ClockId, clock_gettime};
 
 type Key = Arc<[u8]>;
-type Stored = Arc<Versioned>;
+type Stored = Arc<VersionedValue>;
 
 /// The operations that the store needs.
 trait Candidate: Clone + Default {
@@ -210,7 +210,7 @@ fn key(number: u64) -> Key {
 fn stored(number: u64) -> Stored {
     let revision = Revision::new(number);
     let value = Bytes::from(vec![number as u8; 256]);
-    Arc::new(Versioned {
+    Arc::new(VersionedValue {
         value,
         create_revision: revision,
         mod_revision: revision,

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use delivery_queue::DeliveryQueue;
 use interval_tree::IntervalTree;
-use lograft_kv::{Access, Change, Reading, Watcher, Window};
+use lograft_kv::{Access, Change, Watcher, Window, WindowRead};
 use lograft_node::{Header, Limits};
 use lograft_types::Revision;
 use tokio::sync::Notify;
@@ -226,7 +226,7 @@ impl Subscription {
     ///
     /// # Errors
     /// [`NoFeed::Closed`].
-    pub(crate) fn read(&mut self, max_bytes: usize) -> Result<Reading, NoFeed> {
+    pub(crate) fn read(&mut self, max_bytes: usize) -> Result<WindowRead, NoFeed> {
         let mut state = self.feed.state();
         let State { window, asleep, early, .. } = &mut *state;
         if self.feed.closing.is_cancelled() {
@@ -240,13 +240,13 @@ impl Subscription {
         self.watcher.nothing_until(quiet_until);
         let reading = self.watcher.read(window, max_bytes);
         match reading {
-            Reading::Nothing => {
+            WindowRead::Nothing => {
                 asleep.entry(self.watcher.range()).insert(self.id, Arc::clone(&self.alarm));
             }
-            Reading::Early(revision) => {
+            WindowRead::Early(revision) => {
                 early.insert((revision, self.id), Arc::clone(&self.alarm));
             }
-            Reading::ChangeBatch(_) | Reading::Unfinished | Reading::Behind => {}
+            WindowRead::ChangeBatch(_) | WindowRead::Unfinished | WindowRead::Behind => {}
         }
         Ok(reading)
     }

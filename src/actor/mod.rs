@@ -40,7 +40,7 @@ use lograft_raft::ReplyTo;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
 use outlets::Outlets;
-use peers::{CallWaiting, PEER_LANE};
+use peers::{PEER_LANE, PendingCall};
 use timeline::Timeline;
 
 pub(crate) use handle::{ClientMessage, PendingForward, PendingRequest, Responder};
@@ -122,7 +122,7 @@ pub struct Actor {
     forwards: BTreeMap<ForwardToken, OpenForward>,
     next_token: u64,
     streams: BTreeMap<ReplyTo, AppendStream>,
-    calls: BTreeMap<ReplyTo, CallWaiting>,
+    calls: BTreeMap<ReplyTo, PendingCall>,
     status_requests: Vec<StatusRequest>,
     /// Events from the actor itself for the next turn of the node.
     own_events: Vec<Event>,

@@ -40,7 +40,7 @@ pub(crate) enum PeerEvent {
     /// A request on an open stream.
     Append { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, weight: OwnedSemaphorePermit },
     /// A single call: a request for a vote, or a database file that has arrived.
-    Call { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, waiting: CallWaiting },
+    Call { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, waiting: PendingCall },
     /// A node introduces itself. Unless this node refuses it, a handshake event follows.
     Meeting {
         from: NodeId,
@@ -56,7 +56,7 @@ pub(crate) enum PeerEvent {
 
 /// Where the response to a call goes.
 #[derive(Debug)]
-pub(crate) struct CallWaiting {
+pub(crate) struct PendingCall {
     pub(crate) respond: oneshot::Sender<PeerResult>,
     _place: OwnedSemaphorePermit,
 }
@@ -181,7 +181,7 @@ impl PeerHandle {
     pub async fn call(&self, envelope: Envelope, request: PeerRequest) -> Result<PeerResult, ActorGone> {
         let place = Arc::clone(&self.calls).acquire_owned().await.map_err(|_| ActorGone)?;
         let (respond, response) = oneshot::channel();
-        let waiting = CallWaiting { respond, _place: place };
+        let waiting = PendingCall { respond, _place: place };
         let reply_to = self.next_reply_to();
         self.send(PeerEvent::Call { envelope, reply_to, request, waiting }).await?;
         response.await.map_err(|_| ActorGone)

@@ -471,7 +471,7 @@ impl Api {
         self.announce(|| change(None))?;
         let mut unanswered = self.audit.as_deref().and_then(|audit| {
             let change = change(None)?.by(|| self.acting(None));
-            Some(Unanswered { audit, from: budget::from(), change: Some(change) })
+            Some(PendingAct { audit, from: budget::from(), change: Some(change) })
         });
         let answer = self.handle.request(request, timeout).await;
         if let Some(unanswered) = &mut unanswered {
@@ -642,13 +642,13 @@ impl Api {
 
 /// A change under way. If its client hangs up, nobody waits for the answer, and the change is made all the same: then it is
 /// noted without its outcome.
-struct Unanswered<'a> {
+struct PendingAct<'a> {
     audit: &'a Audit,
     from: Option<IpAddr>,
     change: Option<Act>,
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for PendingAct<'_> {
     fn drop(&mut self) {
         if let Some(change) = self.change.take() {
             self.audit.note(self.from, &change, None);

@@ -13,14 +13,14 @@ use crate::tls::Tls;
 /// The ports of a node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exposure {
-    ports: Vec<Exposed>,
+    ports: Vec<AddressGroup>,
     /// Whom its certificate for the other nodes must name.
     member: Option<(String, ClusterId)>,
 }
 
 /// The addresses for clients, or those for peers.
 #[derive(Clone, Debug)]
-struct Exposed {
+struct AddressGroup {
     /// Clients or peers.
     of: &'static str,
     urls: Vec<HttpUrl>,
@@ -30,7 +30,7 @@ struct Exposed {
 impl Exposure {
     /// Adds a port.
     pub(crate) fn with(mut self, of: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
-        self.ports.push(Exposed { of, urls: urls.to_vec(), tls });
+        self.ports.push(AddressGroup { of, urls: urls.to_vec(), tls });
         self
     }
 
@@ -40,7 +40,7 @@ impl Exposure {
     }
 
     pub(super) fn ports(&self) -> Vec<v1::PortStatus> {
-        let status = |port: &Exposed| v1::PortStatus {
+        let status = |port: &AddressGroup| v1::PortStatus {
             of: port.of.to_owned(),
             tls: port.urls.iter().all(HttpUrl::is_tls),
             certificate_expires: port
@@ -53,7 +53,7 @@ impl Exposure {
 
     /// What is unsafe, or will soon not work any more.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let of_port = |port: &Exposed| {
+        let of_port = |port: &AddressGroup| {
             let of = port.of;
             let is_open = |url: &&HttpUrl| !url.is_tls() && !url.is_loopback();
             let open = port.urls.iter().find(is_open).map(|url| {

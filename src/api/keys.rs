@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{
-    Attachment, Command, Compare, Compared, Effect, KeyRange, KeyValue, Once, Op, OpEffect, Operand,
-    Ordering, Outcome, Page, Revisions, Selection, Sort, Txn, TxnEffect, Versioned,
+    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, Once, Op, OpEffect, Operand,
+    Ordering, Outcome, Page, Revisions, Selection, Sort, Txn, TxnEffect, VersionedValue,
 };
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, ResponseBody};
@@ -234,7 +234,7 @@ impl OnlyIf {
             unreachable!("other operations have no condition of their own")
         };
         let is_it = |revision| Compare {
-            keys: Compared::Key(key.clone()),
+            keys: CompareTarget::Key(key.clone()),
             result: Ordering::Equal,
             operand: Operand::ModRevision(revision),
         };
@@ -426,7 +426,7 @@ pub(super) fn key_value(kv: &KeyValue) -> v1::KeyValue {
     with_key(&kv.key, &kv.stored)
 }
 
-pub(super) fn with_key(key: &Bytes, stored: &Versioned) -> v1::KeyValue {
+pub(super) fn with_key(key: &Bytes, stored: &VersionedValue) -> v1::KeyValue {
     let ((key, key_bytes), (value, value_bytes)) = (told(key), told(&stored.value));
     v1::KeyValue {
         key,

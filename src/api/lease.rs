@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_client::MAX_LEASE_NAME_BYTES;
-use lograft_kv::{Command, Effect, Label, Lease, Refusal, Store, Versioned, owner_id};
+use lograft_kv::{Command, Effect, Label, Lease, Refusal, Store, VersionedValue, owner_id};
 use lograft_node::{ClientRequest, Consistency, Header, LeaseTime, RequestError, ResponseBody};
 use lograft_types::LeaseId;
 use tokio::time::Instant;
@@ -259,7 +259,7 @@ fn attached(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) -> (V
             return (kvs, true);
         }
         let stored = store.get(key).expect("it is attached");
-        let stored = Versioned { value: Bytes::new(), ..stored.clone() };
+        let stored = VersionedValue { value: Bytes::new(), ..stored.clone() };
         kvs.push(with_key(&Bytes::copy_from_slice(key), &stored));
     }
     (kvs, false)

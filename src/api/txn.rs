@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{
-    Command, Compare, Compared, Effect, KeyValue, MAX_RETURNED_BYTES, Once, Op, OpEffect, Operand, Ordering,
-    Refusal, Selection, Txn, TxnEffect, Versioned,
+    Command, Compare, CompareTarget, Effect, KeyValue, MAX_RETURNED_BYTES, Once, Op, OpEffect, Operand,
+    Ordering, Refusal, Selection, Txn, TxnEffect, VersionedValue,
 };
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
@@ -83,7 +83,7 @@ impl Api {
         let cost_bytes = search_cost_bytes(&store, &whole);
         let next = move || {
             let mut size_bytes = 0;
-            let is_next = |(place, (key, stored)): &(usize, (&[u8], &Versioned))| {
+            let is_next = |(place, (key, stored)): &(usize, (&[u8], &VersionedValue))| {
                 size_bytes += if returns { key.len() + stored.value.len() } else { 0 };
                 *place >= limit as usize || *place > 0 && size_bytes > MAX_RETURNED_BYTES
             };
@@ -246,9 +246,9 @@ impl Converter<'_> {
         let keys = match (key.is_empty(), prefix.is_empty()) {
             (false, true) => {
                 check::key(&key, self.limits)?;
-                Compared::Key(key)
+                CompareTarget::Key(key)
             }
-            (true, false) => Compared::Prefix(prefix),
+            (true, false) => CompareTarget::Prefix(prefix),
             (true, true) => return Err(invalid("has neither a key nor a prefix")),
             (false, false) => return Err(invalid("has both a key and a prefix")),
         };

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{Access, Change, KeyRange, Position, Reading, Store, Versioned, Watcher};
+use lograft_kv::{Access, Change, KeyRange, Position, Store, VersionedValue, Watcher, WindowRead};
 use lograft_node::limits::{KIB, Limits};
 use lograft_node::{ClientRequest, Consistency, Header, RequestError, ResponseBody};
 use lograft_types::Revision;
@@ -46,7 +46,7 @@ pub struct Watch {
     /// Who watches. They may lose the right meanwhile.
     caller: Option<Caller>,
     ticket: StreamTicket,
-    wanted: Wanted,
+    wanted: WatchFilter,
     progress: Duration,
     /// When the last response was made; `None`: there was none.
     last: Option<Instant>,
@@ -61,7 +61,7 @@ pub struct Watch {
 
 /// What a client wants to hear.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct WatchFilter {
     sets: bool,
     deletions: bool,
     prev_kv: bool,
@@ -69,7 +69,7 @@ struct Wanted {
     differences: bool,
 }
 
-impl Wanted {
+impl WatchFilter {
     fn includes(self, change: &Change) -> bool {
         if change.stored.is_some() { self.sets } else { self.deletions }
     }
@@ -102,7 +102,7 @@ impl Api {
     /// # Errors
     /// A broken limit, too many watches, changes that are gone, or no leader in time.
     pub async fn watch(&self, watch: v1::WatchRequest) -> Result<Watch, ApiError> {
-        let wanted = Wanted {
+        let wanted = WatchFilter {
             sets: !watch.no_set,
             deletions: !watch.no_delete,
             prev_kv: watch.prev_kv,
@@ -244,8 +244,10 @@ impl Watch {
                 Err(NoFeed::Closed | NoFeed::Full) => return Err(ApiError::watch_ended()),
                 // Tell at once from which revision on.
                 // Or what the client has heard of elsewhere is not here yet.
-                Ok(Reading::Nothing | Reading::Early(_)) if self.last.is_none() => break self.progress(),
-                Ok(Reading::Nothing | Reading::Early(_)) if is_due && !is_confirmed => {
+                Ok(WindowRead::Nothing | WindowRead::Early(_)) if self.last.is_none() => {
+                    break self.progress();
+                }
+                Ok(WindowRead::Nothing | WindowRead::Early(_)) if is_due && !is_confirmed => {
                     // Changes that a node has not heard of are no silence. It may have no leader, or lag because its disk is
                     // full.
                     let has_leader =
@@ -256,17 +258,17 @@ impl Watch {
                     // Something may have come meanwhile.
                     is_confirmed = true;
                 }
-                Ok(Reading::Nothing | Reading::Early(_)) if is_due => break self.progress(),
+                Ok(WindowRead::Nothing | WindowRead::Early(_)) if is_due => break self.progress(),
                 // After the silence, the next look says how far it reaches.
-                Ok(Reading::Nothing | Reading::Early(_)) => is_due = self.is_quiet_for_long().await,
-                Ok(Reading::Unfinished) => yield_now().await,
-                Ok(Reading::ChangeBatch(news)) => {
+                Ok(WindowRead::Nothing | WindowRead::Early(_)) => is_due = self.is_quiet_for_long().await,
+                Ok(WindowRead::Unfinished) => yield_now().await,
+                Ok(WindowRead::ChangeBatch(news)) => {
                     self.gathers = news.position.complete >= self.api.handle.feed().present().revision;
                     if let Some(news) = self.wanted(news) {
                         break news;
                     }
                 }
-                Ok(Reading::Behind) => {
+                Ok(WindowRead::Behind) => {
                     if let Some(news) = self.catch_up().await?
                         && let Some(news) = self.wanted(news)
                     {
@@ -286,7 +288,7 @@ impl Watch {
     }
 
     /// Looks into the window when it is this watch's turn. There is room to send the changes that it returns.
-    async fn read(&mut self) -> Result<Reading, NoFeed> {
+    async fn read(&mut self) -> Result<WindowRead, NoFeed> {
         let response_bytes = self.api.limits().watch_response_bytes;
         let Self { subscription, ticket, wanted, .. } = self;
         loop {
@@ -294,12 +296,12 @@ impl Watch {
             let known = subscription.watcher.position();
             let reading = subscription.read(response_bytes)?;
             let (work_bytes, sent_bytes) = match &reading {
-                Reading::ChangeBatch(news) => {
+                WindowRead::ChangeBatch(news) => {
                     let sent_bytes = news.changes.iter().map(|change| wanted.bytes_of(change)).sum();
                     (KEY_BYTES * news.changes.len() + sent_bytes, sent_bytes)
                 }
-                Reading::Unfinished | Reading::Behind => (response_bytes, 0),
-                Reading::Nothing | Reading::Early(_) => (0, 0),
+                WindowRead::Unfinished | WindowRead::Behind => (response_bytes, 0),
+                WindowRead::Nothing | WindowRead::Early(_) => (0, 0),
             };
             subscription.queue.spend(LOOK_BYTES + work_bytes);
             if ticket.has_room(sent_bytes) {
@@ -480,7 +482,7 @@ fn event(change: &Change, prev_kv: bool) -> v1::Event {
     let (r#type, kv) = match &change.stored {
         Some(stored) => (v1::event::Type::Set, with_key(&change.key, stored)),
         None => {
-            let kv = with_key(&change.key, &Versioned::default());
+            let kv = with_key(&change.key, &VersionedValue::default());
             (v1::event::Type::Delete, v1::KeyValue { mod_revision: change.revision.get(), ..kv })
         }
     };

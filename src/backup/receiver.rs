@@ -75,12 +75,12 @@ pub enum BackupError {
 
 /// Checks that the parts of a file arrive in order, without gaps, and all of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Arrived {
+pub struct PartSequence {
     bytes: u64,
     size_bytes: Option<u64>,
 }
 
-impl Arrived {
+impl PartSequence {
     /// How many bytes have arrived.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -124,7 +124,7 @@ pub struct IncomingBackup {
     path: PathBuf,
     temporary: PathBuf,
     file: File,
-    arrived: Arrived,
+    arrived: PartSequence,
     is_finished: bool,
 }
 
@@ -159,7 +159,7 @@ impl IncomingBackup {
         }
         // Another process may have finished its backup, which is this very file, before it was locked here.
         refuse_existing(path)?;
-        let arrived = Arrived::default();
+        let arrived = PartSequence::default();
         let incoming = Self { path: path.to_owned(), temporary, file, arrived, is_finished: false };
         incoming.file.set_len(0).map_err(io_error("write", &incoming.temporary))?;
         Ok(incoming)

@@ -65,7 +65,7 @@ pub enum RestoreError {
 
 /// A restored data directory.
 #[derive(Clone, Debug)]
-pub struct Restored {
+pub struct RestoreReport {
     /// What the directory says about its node.
     pub meta: Meta,
     /// What its database file says about itself.
@@ -88,7 +88,7 @@ pub fn restore(
     file: &Path,
     config: &ServerConfig,
     mut written: impl FnMut(u64, u64),
-) -> Result<Restored, RestoreError> {
+) -> Result<RestoreReport, RestoreError> {
     refuse_inside(file, &config.data_dir)?;
     // Before the long check of the backup, and again when the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
@@ -125,7 +125,7 @@ pub fn restore(
         peer_url: None,
         restored_from: Some(backup.id()),
     })?;
-    Ok(Restored {
+    Ok(RestoreReport {
         meta: directory.meta().expect("it was initialized").clone(),
         header: new.header().clone(),
         path: new.path().to_owned(),

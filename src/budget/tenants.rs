@@ -66,11 +66,11 @@ pub(crate) fn is_fair(size: usize, total: usize, own: usize) -> bool {
 #[derive(Debug)]
 pub(crate) struct Pool {
     size: usize,
-    taken: Mutex<Taken>,
+    taken: Mutex<Occupancy>,
 }
 
 #[derive(Debug, Default)]
-struct Taken {
+struct Occupancy {
     total: usize,
     by_tenant: BTreeMap<Tenant, usize>,
     /// Those who wait for a share, in order.
@@ -189,7 +189,7 @@ impl Pool {
         }
     }
 
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+    fn taken(&self) -> MutexGuard<'_, Occupancy> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -219,7 +219,7 @@ impl Share {
     }
 }
 
-impl Taken {
+impl Occupancy {
     /// Whether a tenant may take this much of a pool of this size.
     fn has_room(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let own = self.by_tenant.get(&tenant).map_or(amount, |own| own + amount);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::backup::receiver::{Arrived, BackupError, IncomingBackup};
+use crate::backup::receiver::{BackupError, IncomingBackup, PartSequence};
 use crate::backup::restore::{RestoreError, restore as restore_into};
 use crate::backup::source::STDIN;
 use crate::backup::verify::{FileFacts, VerifyError, verify as verify_path};
@@ -96,7 +96,7 @@ async fn to_file(
 
 async fn to_stdout(mut chunks: Chunks) -> Result<(), Failure> {
     let bar = bar("backup");
-    let mut arrived = Arrived::default();
+    let mut arrived = PartSequence::default();
     let mut stdout = std::io::stdout().lock();
     let failed = |error| {
         Failure::new(Code::Error, format!("the backup is not whole: cannot write to stdout: {error}"))

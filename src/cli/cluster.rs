@@ -11,7 +11,7 @@
 
 mod child;
 mod founding;
-mod news;
+mod observer;
 mod plan;
 
 use std::collections::BTreeSet;
@@ -91,7 +91,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
             tokio::spawn(keeper.run())
         })
         .collect();
-    let observer = tokio::spawn(news::observe(Arc::clone(&plan), events));
+    let observer = tokio::spawn(observer::observe(Arc::clone(&plan), events));
     let mut ready = false;
     let mut failed = BTreeSet::new();
     let result = loop {

@@ -21,7 +21,7 @@ use lograft_cli::verbs::{self, connect_to};
 use super::exit::{Code, Failure};
 use super::{output, render};
 use crate::backup::verify::{VerifyError, verify};
-use crate::client::diagnosis::{self, Asked, Finding, Grade, SLOW_FLUSH};
+use crate::client::diagnosis::{self, Finding, Grade, Inquiry, SLOW_FLUSH};
 use crate::client::{Answers, HttpUrl};
 use crate::proto::v1;
 
@@ -107,12 +107,12 @@ async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Answers<v1::StatusRe
     Ok((given.len(), answers))
 }
 
-fn asked(given: usize, answers: &Answers<v1::StatusResponse>) -> Vec<Asked<'_>> {
-    let asked = Asked::named(answers).into_iter().enumerate();
-    asked.map(|(place, asked)| Asked { is_named: place < given, ..asked }).collect()
+fn asked(given: usize, answers: &Answers<v1::StatusResponse>) -> Vec<Inquiry<'_>> {
+    let asked = Inquiry::named(answers).into_iter().enumerate();
+    asked.map(|(place, asked)| Inquiry { is_named: place < given, ..asked }).collect()
 }
 
-fn of_directory(dir: &Path, asked: &[Asked<'_>]) -> Vec<Finding> {
+fn of_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let shown = dir.display();
     let mut findings = match verify(dir) {
         Ok(found) => {

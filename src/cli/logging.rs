@@ -85,11 +85,11 @@ enum Message {
 #[derive(Clone)]
 struct LogQueue {
     sender: SyncSender<Message>,
-    shared: Arc<Shared>,
+    shared: Arc<QueueCounters>,
 }
 
 #[derive(Default)]
-struct Shared {
+struct QueueCounters {
     dropped_lines: AtomicU64,
     queued_bytes: AtomicUsize,
 }
@@ -97,7 +97,7 @@ struct Shared {
 impl LogQueue {
     fn start(sink: impl Write + Send + 'static, format: LogFormat) -> Self {
         let (sender, receiver) = sync_channel(MAX_QUEUED_LINES);
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(QueueCounters::default());
         let writing = Arc::clone(&shared);
         let write = move || write_lines(sink, &receiver, &writing, format);
         // Without a thread the queue fills up and lines are dropped: a node without a log is better than no node.
@@ -133,7 +133,12 @@ impl LogQueue {
     }
 }
 
-fn write_lines(mut sink: impl Write, receiver: &Receiver<Message>, shared: &Shared, format: LogFormat) {
+fn write_lines(
+    mut sink: impl Write,
+    receiver: &Receiver<Message>,
+    shared: &QueueCounters,
+    format: LogFormat,
+) {
     while let Ok(message) = receiver.recv() {
         match message {
             // Nobody can be told that stderr is gone.

@@ -27,7 +27,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A service, and when it serves.
 #[derive(Clone, Copy, Debug)]
-struct Watched {
+struct ServiceHealth {
     name: &'static str,
     needs_leader: bool,
 }
@@ -36,7 +36,7 @@ struct Watched {
 #[derive(Clone, Debug)]
 pub struct HealthService {
     handle: NodeHandle,
-    services: &'static [Watched],
+    services: &'static [ServiceHealth],
     last: SharedAnswer<State>,
 }
 
@@ -51,26 +51,26 @@ enum State {
 impl HealthService {
     /// The services of the client port.
     pub fn of_clients(handle: NodeHandle) -> Self {
-        const SERVICES: &[Watched] = &[
-            Watched { name: "", needs_leader: true },
-            Watched { name: "lograft.v1.Kv", needs_leader: true },
-            Watched { name: "lograft.v1.Lease", needs_leader: true },
-            Watched { name: "lograft.v1.Auth", needs_leader: true },
-            Watched { name: "lograft.v1.Cluster", needs_leader: false },
+        const SERVICES: &[ServiceHealth] = &[
+            ServiceHealth { name: "", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Kv", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Lease", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Auth", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Cluster", needs_leader: false },
         ];
         Self { handle, services: SERVICES, last: SharedAnswer::default() }
     }
 
     /// The services of the peer port.
     pub fn of_peers(handle: NodeHandle) -> Self {
-        const SERVICES: &[Watched] = &[
-            Watched { name: "", needs_leader: false },
-            Watched { name: "lograft.v1.Raft", needs_leader: false },
+        const SERVICES: &[ServiceHealth] = &[
+            ServiceHealth { name: "", needs_leader: false },
+            ServiceHealth { name: "lograft.v1.Raft", needs_leader: false },
         ];
         Self { handle, services: SERVICES, last: SharedAnswer::default() }
     }
 
-    fn find(&self, name: &str) -> Option<Watched> {
+    fn find(&self, name: &str) -> Option<ServiceHealth> {
         self.services.iter().find(|watched| watched.name == name).copied()
     }
 }
@@ -83,7 +83,7 @@ async fn state(handle: NodeHandle) -> State {
     }
 }
 
-impl Watched {
+impl ServiceHealth {
     fn judge(self, handle: &NodeHandle, state: State) -> ServingStatus {
         match state {
             _ if self.needs_leader && handle.is_leaving() => ServingStatus::NotServing,

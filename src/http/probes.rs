@@ -14,7 +14,7 @@ use super::query::Query;
 use super::respond;
 use crate::api::{Api, ApiError};
 use crate::proto::v1;
-use lograft_client::diagnosis::{Asked, Finding, Grade, diagnose, leader};
+use lograft_client::diagnosis::{Finding, Grade, Inquiry, diagnose, leader};
 
 /// How long a live node may take to return its status.
 const LIVE_WITHIN: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ struct ClusterDoc {
 impl ClusterDoc {
     fn new(mut own: v1::StatusResponse) -> Self {
         let answers = [(own.name.clone(), Ok(own.clone()))];
-        let asked = Asked::named(&answers);
+        let asked = Inquiry::named(&answers);
         let mut findings = diagnose(&asked);
         findings.retain(|finding| finding.grade > Grade::Ok);
         let mut nodes = std::mem::take(&mut own.others);
@@ -116,7 +116,7 @@ pub(super) async fn readyz(api: Api, parts: &Parts) -> Result<Response<Body>, Ap
             let (applied, committed) = (status.applied_index, status.commit_index);
             let _ =
                 writeln!(lines, "[{}]applied {applied} of {committed} committed", mark(applied == committed));
-            for finding in diagnose(&Asked::named(&[(name, Ok(status))])) {
+            for finding in diagnose(&Inquiry::named(&[(name, Ok(status))])) {
                 let _ = writeln!(lines, "[{}]{}", mark(finding.grade == Grade::Ok), finding.text);
             }
         }

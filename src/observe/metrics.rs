@@ -91,9 +91,9 @@ const METHODS: [&str; 23] = [
 ];
 
 /// What one number of the status is called.
-type Known = (&'static str, &'static str, fn(&Status) -> u64);
+type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const KNOWN: [Known; 14] = [
+const KNOWN: [StatusMetric; 14] = [
     ("lograft_has_leader", "Whether the node knows a leader.", |status| status.leader.is_some().into()),
     ("lograft_is_leader", "Whether the node leads.", |status| {
         (status.leader == Some(status.header.node)).into()

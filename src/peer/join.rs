@@ -85,14 +85,14 @@ pub struct Newcomer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinResult {
     /// One of the first members of a new cluster. By name, what the others have said about themselves.
-    Founder(BTreeMap<String, Introduced>),
+    Founder(BTreeMap<String, FounderInfo>),
     /// A member that the cluster has waited for.
-    Joined(Joined),
+    Joined(Admission),
 }
 
 /// What one of the first members says about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Introduced {
+pub struct FounderInfo {
     /// The incarnation of its data directory; 0 in older versions.
     pub incarnation: u64,
     /// Its feature level.
@@ -112,7 +112,7 @@ pub struct Caller {
 
 /// A member of a cluster that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joined {
+pub struct Admission {
     /// The cluster, and the node in it.
     pub identity: Identity,
     /// The entry that added the node.
@@ -126,7 +126,7 @@ pub struct Joined {
 /// The cluster exists, and does not wait for this data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{member} says: {reason}")]
-pub struct NotAwaited {
+pub struct JoinRefusal {
     /// Who said so.
     pub member: String,
     /// Why, and what helps.
@@ -137,13 +137,13 @@ pub struct NotAwaited {
 
 /// What one of the others has said.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Said {
+enum JoinAnswer {
     /// The node may found the cluster, as far as this member knows. `known`: the first members, if it has founded it.
     MayFound {
-        own: Introduced,
-        known: BTreeMap<String, Introduced>,
+        own: FounderInfo,
+        known: BTreeMap<String, FounderInfo>,
     },
-    Joined(Joined),
+    Joined(Admission),
     /// Why not, and the member that has this node's name.
     Refused(String, NodeId),
     /// It did not answer, or its answer settles nothing: ask again.
@@ -163,12 +163,12 @@ impl Newcomer {
     /// this node still waits, and why.
     ///
     /// # Errors
-    /// [`NotAwaited`]
+    /// [`JoinRefusal`]
     pub async fn ask(
         &self,
         callers: &mut mpsc::Receiver<Caller>,
         awaited: &watch::Sender<Vec<String>>,
-    ) -> Result<JoinResult, NotAwaited> {
+    ) -> Result<JoinResult, JoinRefusal> {
         let begun = Instant::now();
         let listens = match self.others.is_empty() && self.has_lasting_address {
             true if self.is_local => LISTENS_HERE,
@@ -182,19 +182,19 @@ impl Newcomer {
             let mut founders = BTreeMap::new();
             let mut written = BTreeMap::new();
             let answers = self.ask_all().await;
-            may_be_known |= answers.iter().any(|(_, said)| matches!(said, Said::Nothing(_)));
+            may_be_known |= answers.iter().any(|(_, said)| matches!(said, JoinAnswer::Nothing(_)));
             if let Some(outcome) = settled(&answers) {
-                return outcome.map_err(|refused| NotAwaited { may_be_known, ..refused });
+                return outcome.map_err(|refused| JoinRefusal { may_be_known, ..refused });
             }
             for (member, said) in answers {
                 match said {
-                    Said::MayFound { own, known } if self.would_found.is_some() => {
+                    JoinAnswer::MayFound { own, known } if self.would_found.is_some() => {
                         founders.insert(member, own);
                         written.extend(known);
                     }
-                    Said::MayFound { .. } => missing.push(format!("{member} (is new, too)")),
-                    Said::Joined(_) | Said::Refused(..) => unreachable!("that settles it"),
-                    Said::Nothing(why) => missing.push(format!("{member} ({why})")),
+                    JoinAnswer::MayFound { .. } => missing.push(format!("{member} (is new, too)")),
+                    JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => unreachable!("that settles it"),
+                    JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 }
             }
             if *awaited.borrow() != missing {
@@ -230,30 +230,35 @@ impl Newcomer {
     }
 
     /// Asks a node that looks for a member here whether this node is that member. `None`: it is not, or nobody knows.
-    pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, NotAwaited>> {
+    pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
         let Caller { name: member, peer_urls, wants } = caller;
         // Some of its URLs may be out of date, and silent.
         let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.question()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
             match answer.map(|response| self.understand(response)) {
-                Ok(Said::Joined(joined)) if joined.identity.node == wants => {
+                Ok(JoinAnswer::Joined(joined)) if joined.identity.node == wants => {
                     return Some(Ok(JoinResult::Joined(joined)));
                 }
-                Ok(Said::Refused(reason, id)) if id == wants => {
-                    return Some(Err(NotAwaited { member: member.clone(), reason, may_be_known: false }));
+                Ok(JoinAnswer::Refused(reason, id)) if id == wants => {
+                    return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
                 // The clients of that member would find an empty cluster here.
-                Ok(Said::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
+                Ok(JoinAnswer::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
                     let reason = format!(
                         "its cluster has member {wants} at this address, whose name is not {}: start this node with the name that \
                          `lograft member list` shows there, or remove that member, or choose another peer URL",
                         self.name
                     );
-                    return Some(Err(NotAwaited { member: member.clone(), reason, may_be_known: false }));
+                    return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
                 // A wrong address in another cluster must not stop this one.
-                Ok(Said::Joined(_) | Said::Refused(..) | Said::MayFound { .. } | Said::Nothing(_))
+                Ok(
+                    JoinAnswer::Joined(_)
+                    | JoinAnswer::Refused(..)
+                    | JoinAnswer::MayFound { .. }
+                    | JoinAnswer::Nothing(_),
+                )
                 | Err(_) => {}
             }
         }
@@ -261,16 +266,16 @@ impl Newcomer {
     }
 
     /// Asks everybody at the same time, in the order of the names.
-    async fn ask_all(&self) -> Vec<(String, Said)> {
+    async fn ask_all(&self) -> Vec<(String, JoinAnswer)> {
         let ask = async |place: usize| (self.others[place].0.clone(), self.ask_one(place).await);
         join_all((0..self.others.len()).map(ask)).await
     }
 
-    async fn ask_one(&self, place: usize) -> Said {
+    async fn ask_one(&self, place: usize) -> JoinAnswer {
         let (member, url) = &self.others[place];
         match ask(&self.dialer, member, url, self.question()).await {
             Ok(response) => self.understand(response),
-            Err(why) => Said::Nothing(why),
+            Err(why) => JoinAnswer::Nothing(why),
         }
     }
 
@@ -285,7 +290,7 @@ impl Newcomer {
         }
     }
 
-    fn understand(&self, response: v1::JoinResponse) -> Said {
+    fn understand(&self, response: v1::JoinResponse) -> JoinAnswer {
         let cluster = ClusterId::new(response.cluster_id);
         match response.answer() {
             Answer::New if self.would_found.is_some() && self.would_found != Some(cluster) => {
@@ -299,19 +304,19 @@ impl Newcomer {
                         "is new, too, and was told other first members: give all nodes the same"
                     }
                 };
-                Said::Nothing(why.to_owned())
+                JoinAnswer::Nothing(why.to_owned())
             }
             Answer::New | Answer::MayFound => {
                 let own =
-                    Introduced { incarnation: response.incarnation, feature_level: response.feature_level };
+                    FounderInfo { incarnation: response.incarnation, feature_level: response.feature_level };
                 // Older versions do not say.
                 let known =
                     Membership::decode(&response.membership).map(|membership| introduced(&membership));
-                Said::MayFound { own, known: known.unwrap_or_default() }
+                JoinAnswer::MayFound { own, known: known.unwrap_or_default() }
             }
             // Its cluster may have the id of this one, if the same backup was restored before. Both may be meant to go on.
-            Answer::Refused if self.is_restored => Said::Nothing(response.reason),
-            Answer::Refused => Said::Refused(response.reason, NodeId::new(response.node_id)),
+            Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
+            Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
                 Ok(membership) => {
                     let founders = membership.founders();
@@ -324,25 +329,25 @@ impl Newcomer {
                         name: member.name,
                         peer_urls: member.peer_urls,
                     });
-                    Said::Joined(Joined {
+                    JoinAnswer::Joined(Admission {
                         identity: Identity { cluster, node: NodeId::new(response.node_id) },
                         added_index: LogIndex::new(response.added_index),
                         members: members.collect(),
                         founders,
                     })
                 }
-                Err(error) => Said::Nothing(error.to_string()),
+                Err(error) => JoinAnswer::Nothing(error.to_string()),
             },
-            Answer::Unspecified => Said::Nothing("its answer makes no sense".to_owned()),
+            Answer::Unspecified => JoinAnswer::Nothing("its answer makes no sense".to_owned()),
         }
     }
 }
 
 /// What the answers of one round settle. A member that lags may not know yet that the cluster waits for the node: who lets it
 /// in counts more than who refuses it.
-fn settled(answers: &[(String, Said)]) -> Option<Result<JoinResult, NotAwaited>> {
+fn settled(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRefusal>> {
     let joined = answers.iter().find_map(|(_, said)| match said {
-        Said::Joined(joined) => Some(joined),
+        JoinAnswer::Joined(joined) => Some(joined),
         _ => None,
     });
     if let Some(joined) = joined {
@@ -350,18 +355,18 @@ fn settled(answers: &[(String, Said)]) -> Option<Result<JoinResult, NotAwaited>>
         return Some(Ok(JoinResult::Joined(joined.clone())));
     }
     answers.iter().find_map(|(member, said)| match said {
-        Said::Refused(reason, _) => {
+        JoinAnswer::Refused(reason, _) => {
             let (member, reason) = (member.clone(), reason.clone());
-            Some(Err(NotAwaited { member, reason, may_be_known: false }))
+            Some(Err(JoinRefusal { member, reason, may_be_known: false }))
         }
         _ => None,
     })
 }
 
 /// By name, what is known of the first members' directories.
-fn introduced(membership: &Membership) -> BTreeMap<String, Introduced> {
+fn introduced(membership: &Membership) -> BTreeMap<String, FounderInfo> {
     let known = membership.members.iter().filter(|member| member.incarnation != 0);
-    let of = |member: &ConfiguredMember| Introduced {
+    let of = |member: &ConfiguredMember| FounderInfo {
         incarnation: member.incarnation,
         feature_level: member.feature_level,
     };
@@ -370,7 +375,7 @@ fn introduced(membership: &Membership) -> BTreeMap<String, Introduced> {
 
 /// A member that is at another address than its cluster knows.
 #[derive(Clone, Debug)]
-pub struct Moved {
+pub struct AddressChange {
     /// Its name.
     pub name: String,
     /// The incarnation of its data directory.
@@ -379,7 +384,7 @@ pub struct Moved {
     pub peer_url: String,
 }
 
-impl Moved {
+impl AddressChange {
     /// Asks this member, at this URL, to change the address in the cluster's configuration.
     ///
     /// # Errors
@@ -463,7 +468,7 @@ impl NewcomerService {
     }
 }
 
-type Nothing<T> = tokio_stream::Empty<Result<T, Status>>;
+type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 
 #[tonic::async_trait]
 impl Raft for NewcomerService {
@@ -497,7 +502,7 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
-    type AppendEntriesStream = Nothing<v1::AppendEntriesResponse>;
+    type AppendEntriesStream = EmptyStream<v1::AppendEntriesResponse>;
 
     async fn append_entries(
         &self,
@@ -520,7 +525,7 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
-    type ForwardStream = Nothing<v1::ForwardResponse>;
+    type ForwardStream = EmptyStream<v1::ForwardResponse>;
 
     async fn forward(
         &self,
@@ -529,7 +534,7 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
-    type InstallSnapshotStream = Nothing<v1::InstallSnapshotResponse>;
+    type InstallSnapshotStream = EmptyStream<v1::InstallSnapshotResponse>;
 
     async fn install_snapshot(
         &self,

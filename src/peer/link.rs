@@ -80,7 +80,7 @@ pub struct Link {
 }
 
 /// A connection with the peer, and what it has said.
-struct Linked {
+struct Session {
     client: RaftClient<Channel>,
     introduction: Introduction,
     /// What it has heard of this node's disk.
@@ -114,7 +114,7 @@ enum Broken {
 type Beat = Mutex<(u64, Instant)>;
 
 /// Forwarded requests that have left and have no response yet.
-type Outstanding = Mutex<BTreeSet<ForwardId>>;
+type OpenForwards = Mutex<BTreeSet<ForwardId>>;
 
 impl Link {
     /// Connects and delivers until the outbox is closed, the actor has ended or the task is aborted.
@@ -128,7 +128,7 @@ impl Link {
                 Ok(()) = urls.changed() => continue,
             };
             let broken = match found {
-                Ok((Linked { client, introduction, heard }, url)) => {
+                Ok((Session { client, introduction, heard }, url)) => {
                     info!(peer = %self.peer.name, url, "linked");
                     let broken = match self.actor.handshake(self.peer.id, introduction, heard).await {
                         Ok(()) => self.deliver(client, &url).await,
@@ -167,7 +167,7 @@ impl Link {
     ///
     /// # Errors
     /// [`Broken::ActorGone`]
-    async fn find(&self, urls: &[String], told: &mut bool) -> Result<(Linked, String), Broken> {
+    async fn find(&self, urls: &[String], told: &mut bool) -> Result<(Session, String), Broken> {
         let mut attempts = FuturesUnordered::new();
         // The first URL is that of the configuration, and has a head start.
         let places = (0..).map(|place| BACKOFF.0 * place);
@@ -200,7 +200,7 @@ impl Link {
         &self,
         url: &'a String,
         pause: Duration,
-    ) -> (&'a String, Duration, Result<Linked, Broken>) {
+    ) -> (&'a String, Duration, Result<Session, Broken>) {
         tokio::time::sleep(pause).await;
         (url, pause, self.connect(url).await)
     }
@@ -230,7 +230,7 @@ impl Link {
         }
     }
 
-    async fn connect(&self, url: &str) -> Result<Linked, Broken> {
+    async fn connect(&self, url: &str) -> Result<Session, Broken> {
         let settings = |endpoint: Endpoint| {
             endpoint
                 .initial_stream_window_size(WINDOW_BYTES)
@@ -262,12 +262,12 @@ impl Link {
             return Err(Broken::OtherLife);
         }
         let heard = wire::heard_from_wire(answer.heard);
-        Ok(Linked { client, introduction: wire::introduction!(answer), heard })
+        Ok(Session { client, introduction: wire::introduction!(answer), heard })
     }
 
     /// Opens the streams and serves them until one breaks or the peer has moved from this URL; then tears everything down.
     async fn deliver(&self, client: RaftClient<Channel>, url: &str) -> Broken {
-        let outstanding = Outstanding::default();
+        let outstanding = OpenForwards::default();
         self.outbox.link_up();
         let served = async {
             tokio::select! {
@@ -288,7 +288,7 @@ impl Link {
     async fn serve(
         &self,
         mut client: RaftClient<Channel>,
-        outstanding: &Outstanding,
+        outstanding: &OpenForwards,
     ) -> Result<Never, Broken> {
         let (appends, append_queue) = mpsc::channel(WIRE_QUEUE);
         let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
@@ -352,7 +352,7 @@ impl Link {
     async fn deliver_forwards(
         &self,
         forwards: mpsc::Sender<v1::ForwardRequest>,
-        outstanding: &Outstanding,
+        outstanding: &OpenForwards,
     ) -> Result<Never, Broken> {
         // The link may break at any await, which ends this loop. So it first reserves a place in both channels: a
         // request taken from the outbox then leaves, or is reported, at once.
@@ -480,7 +480,7 @@ impl Link {
     async fn bring_back_forwards(
         &self,
         mut answers: Streaming<v1::ForwardResponse>,
-        outstanding: &Outstanding,
+        outstanding: &OpenForwards,
     ) -> Result<Never, Broken> {
         // As above: with a reserved place, a response is reported as soon as it is read. Otherwise it could be lost
         // with the link.
@@ -496,7 +496,7 @@ impl Link {
         Err(Broken::Ended)
     }
 
-    async fn tear_down(&self, outstanding: Outstanding, broken: &Broken) -> Result<(), ActorGone> {
+    async fn tear_down(&self, outstanding: OpenForwards, broken: &Broken) -> Result<(), ActorGone> {
         for forward in self.outbox.link_down() {
             self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
         }

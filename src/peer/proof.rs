@@ -38,7 +38,7 @@ const BELIEF_LASTS: Duration = Duration::from_secs(2);
 
 /// What the other members have said.
 #[derive(Debug)]
-struct Heard {
+struct MemberSurvey {
     /// The members that this node knew when it asked.
     asked: Arc<[Member]>,
     /// The members that they know.
@@ -57,7 +57,7 @@ pub(crate) struct Registry {
     listed: Vec<String>,
     /// Says whether this node is current.
     node: Option<NodeHandle>,
-    heard: SharedAnswer<Arc<Heard>>,
+    heard: SharedAnswer<Arc<MemberSurvey>>,
 }
 
 impl Registry {
@@ -88,7 +88,7 @@ impl Registry {
     }
 
     /// Asks all other members: each of them may lag, too.
-    fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<Heard>> + Send + use<> {
+    fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
         let (dialer, (name, incarnation), actor) = (self.dialer.clone(), self.own.clone(), actor.clone());
         let node = self.node.clone();
         async move {
@@ -103,14 +103,14 @@ impl Registry {
             let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
             if matches!(confirmed, Some(Ok(_))) {
                 let names = actor.members().await.iter().map(|member| member.name.clone()).collect();
-                return Arc::new(Heard { asked, names, is_majority: true });
+                return Arc::new(MemberSurvey { asked, names, is_majority: true });
             }
             let said: Vec<_> = said.into_iter().flatten().collect();
             let ids: Vec<_> = asked.iter().map(|member| member.id).collect();
             let is_majority = is_majority(actor.identity().node, &ids, &said);
             let status = OptionFuture::from(node.as_ref().map(NodeHandle::status)).await.and_then(Result::ok);
             let own_index = status.map_or(LogIndex::ZERO, |status| status.configuration_index);
-            Arc::new(Heard { asked, names: names_since(own_index, said), is_majority })
+            Arc::new(MemberSurvey { asked, names: names_since(own_index, said), is_majority })
         }
     }
 }

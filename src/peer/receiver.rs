@@ -59,7 +59,7 @@ const CHECK_THREADS: usize = 2;
 pub(crate) struct Receiver {
     actor: PeerHandle,
     files: SnapshotFiles,
-    incoming: Arc<Mutex<Incoming>>,
+    incoming: Arc<Mutex<IncomingFile>>,
     /// Whose turn it is.
     turns: Arc<watch::Sender<Turn>>,
     /// True once the node has answered every request and takes no more.
@@ -68,7 +68,7 @@ pub(crate) struct Receiver {
 
 /// The file that is being received.
 #[derive(Debug, Default)]
-enum Incoming {
+enum IncomingFile {
     #[default]
     Nothing,
     /// A part of it, or all of it, but unchecked.
@@ -94,7 +94,7 @@ struct Stream<'a> {
     turn: u64,
 }
 
-type Held = OwnedMutexGuard<Incoming>;
+type IncomingGuard = OwnedMutexGuard<IncomingFile>;
 
 impl Receiver {
     /// Receives for one node. When `stopping` becomes true, streams end.
@@ -243,24 +243,24 @@ impl Stream<'_> {
     }
 
     /// Finds the offset to go on at: after the part of this file that has arrived, or 0 for a new file.
-    async fn begin(&self, mut held: Held) -> Result<(Held, u64), Status> {
+    async fn begin(&self, mut held: IncomingGuard) -> Result<(IncomingGuard, u64), Status> {
         let SnapshotInfo { id, size_bytes, .. } = self.install.file;
         match &*held {
-            Incoming::Part(part) if part.id() == id && part.size_bytes() == size_bytes => {
+            IncomingFile::Part(part) if part.id() == id && part.size_bytes() == size_bytes => {
                 let next_offset = part.next_offset();
                 return Ok((held, next_offset));
             }
-            Incoming::Whole(file, _) if file.id == id && file.size_bytes == size_bytes => {
+            IncomingFile::Whole(file, _) if file.id == id && file.size_bytes == size_bytes => {
                 return Ok((held, size_bytes));
             }
-            Incoming::Part(_) | Incoming::Whole(..) | Incoming::Nothing => {}
+            IncomingFile::Part(_) | IncomingFile::Whole(..) | IncomingFile::Nothing => {}
         }
         let dir = self.receiver.files.clone();
         let begun = blocking(move || {
             // Its temporary file goes first.
-            *held = Incoming::Nothing;
+            *held = IncomingFile::Nothing;
             let part = DatabaseReceiver::begin(HostOs, dir.dir(), id, size_bytes)?;
-            *held = Incoming::Part(part);
+            *held = IncomingFile::Part(part);
             Ok((held, 0))
         });
         self.unless_over(begun).await?.map_err(|error| unfit(&error))
@@ -269,17 +269,17 @@ impl Stream<'_> {
     /// Writes the data of a message. Returns where the next chunk must begin.
     async fn take(
         &self,
-        mut held: Held,
+        mut held: IncomingGuard,
         message: v1::InstallSnapshotRequest,
         next_offset: u64,
-    ) -> Result<(Held, u64), Status> {
+    ) -> Result<(IncomingGuard, u64), Status> {
         let v1::InstallSnapshotRequest { offset, data, crc32c, .. } = message;
         if data.len() > MAX_CHUNK_BYTES {
             let refusal = format!("a chunk of {} bytes (the limit is {MAX_CHUNK_BYTES})", data.len());
             return Err(self.receiver.refuse(&Refusal::Malformed(refusal)).await);
         }
         let written = blocking(move || {
-            let Incoming::Part(part) = &mut *held else { return Ok((held, next_offset)) };
+            let IncomingFile::Part(part) = &mut *held else { return Ok((held, next_offset)) };
             match part.chunk(offset, &data, crc32c) {
                 Ok(next_offset) => Ok((held, next_offset)),
                 Err(error) => {
@@ -295,9 +295,9 @@ impl Stream<'_> {
 
     /// Reads the file back, checks it and gives it its name. Returns the configuration in it. If this stream loses its
     /// turn, the next one of this file goes on from here.
-    async fn finish(&self, mut held: Held) -> Result<Membership, Status> {
+    async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
         loop {
-            if let Incoming::Whole(file, membership) = &*held {
+            if let IncomingFile::Whole(file, membership) = &*held {
                 assert_eq!(file.id, self.install.file.id, "the file that was announced");
                 return Ok(membership.clone());
             }
@@ -389,17 +389,21 @@ async fn over(
 }
 
 /// The next step after all bytes have arrived. The last one checks the file and gives it its name.
-fn step(incoming: &mut Incoming, cluster: ClusterId, announced: SnapshotInfo) -> Result<(), DatabaseError> {
-    let Incoming::Part(part) = incoming else { return Ok(()) };
+fn step(
+    incoming: &mut IncomingFile,
+    cluster: ClusterId,
+    announced: SnapshotInfo,
+) -> Result<(), DatabaseError> {
+    let IncomingFile::Part(part) = incoming else { return Ok(()) };
     let file = match part.step()? {
         Progress::More { .. } => return Ok(()),
         Progress::Done(file) => file,
     };
     check_header(&file, cluster, announced)?;
     lograft_node::verify(&file, load_threads().min(CHECK_THREADS))?;
-    let Incoming::Part(part) = std::mem::take(incoming) else { unreachable!("a part, as above") };
+    let IncomingFile::Part(part) = std::mem::take(incoming) else { unreachable!("a part, as above") };
     let file = part.install(file)?;
-    *incoming = Incoming::Whole(SnapshotInfo::from(&file), file.header().configuration.clone());
+    *incoming = IncomingFile::Whole(SnapshotInfo::from(&file), file.header().configuration.clone());
     Ok(())
 }
 
@@ -422,8 +426,8 @@ fn check_header(
 }
 
 /// Drops what has arrived of a file.
-fn drop_part(incoming: &mut Incoming) {
-    if let Incoming::Part(part) = std::mem::take(incoming)
+fn drop_part(incoming: &mut IncomingFile) {
+    if let IncomingFile::Part(part) = std::mem::take(incoming)
         && let Err(error) = part.abort()
     {
         warn!(%error, "cannot remove the part of a database file that has arrived");

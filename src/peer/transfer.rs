@@ -79,7 +79,7 @@ pub struct Courier {
 
 /// Why a transfer did not reach its end.
 #[derive(Debug, thiserror::Error)]
-enum Failed {
+enum TransferError {
     #[error("the file cannot be read: {0}")]
     File(#[from] DatabaseError),
     #[error("no connection: {}", wording::innermost(.0))]
@@ -102,13 +102,13 @@ enum Failed {
     ActorGone(#[from] ActorGone),
 }
 
-impl From<Status> for Failed {
+impl From<Status> for TransferError {
     fn from(status: Status) -> Self {
         if status.code() == Code::Unimplemented { Self::OldVersion } else { Self::Status(status) }
     }
 }
 
-impl Failed {
+impl TransferError {
     /// Whether the file may be damaged: it cannot be read, or the peer says that it received something else than a whole
     /// file.
     fn is_about_the_file(&self) -> bool {
@@ -129,7 +129,7 @@ impl Failed {
 
 /// The progress of a transfer, as offsets in the file.
 #[derive(Clone, Copy, Debug)]
-struct Acknowledged {
+struct TransferProgress {
     /// Where the peer let this transfer begin; `None` before its first response.
     begun: Option<u64>,
     next_offset: u64,
@@ -171,7 +171,7 @@ impl Courier {
                 *failures = Failures::default();
                 self.actor.response(envelope, Response::InstallSnapshot(response)).await
             }
-            Err(Failed::ActorGone(gone)) => Err(gone),
+            Err(TransferError::ActorGone(gone)) => Err(gone),
             Err(failed) => {
                 // The first failure is news; repeated ones are noise.
                 if failures.count == 0 {
@@ -202,7 +202,7 @@ impl Courier {
         &self,
         transfer: Transfer,
         attempt: usize,
-    ) -> Result<(Envelope, InstallSnapshotResponse), Failed> {
+    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
         let files = self.files.clone();
         let file = blocking(move || files.open_file(transfer.id)).await?;
         let info = SnapshotInfo::from(&file);
@@ -216,9 +216,9 @@ impl Courier {
         // There is room for it.
         let _ = requests.try_send(announcement.clone());
         let opening = client.install_snapshot(ReceiverStream::new(queue));
-        let answers = timeout(PATIENCE, opening).await.map_err(|_| Failed::Stalled)??.into_inner();
+        let answers = timeout(PATIENCE, opening).await.map_err(|_| TransferError::Stalled)??.into_inner();
 
-        let progress = watch::Sender::new(Acknowledged { begun: None, next_offset: 0 });
+        let progress = watch::Sender::new(TransferProgress { begun: None, next_offset: 0 });
         let sent = watch::Sender::new(0);
         let begun = Instant::now();
         let (mut acknowledged, pace) = (progress.subscribe(), Pace::new(transfer.bytes_per_second));
@@ -226,7 +226,7 @@ impl Courier {
             last = self.listen(transfer, info, answers, &progress, &sent) => last?,
             failed = push(file, announcement, pace, &requests, &mut acknowledged, &sent) => return Err(failed),
         };
-        let Acknowledged { begun: offset, .. } = *progress.borrow();
+        let TransferProgress { begun: offset, .. } = *progress.borrow();
         info!(
             peer = %self.peer.name,
             index = info.last.index.get(),
@@ -244,27 +244,27 @@ impl Courier {
         transfer: Transfer,
         file: SnapshotInfo,
         mut answers: Streaming<v1::InstallSnapshotResponse>,
-        progress: &watch::Sender<Acknowledged>,
+        progress: &watch::Sender<TransferProgress>,
         sent: &watch::Sender<u64>,
-    ) -> Result<(Envelope, InstallSnapshotResponse), Failed> {
+    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
         let mut told = Instant::now();
         let mut deadline = Instant::now() + PATIENCE;
         loop {
             let answer = tokio::time::timeout_at(deadline, answers.message()).await;
-            let answer = answer.map_err(|_| Failed::Stalled)??.ok_or(Failed::Ended)?;
+            let answer = answer.map_err(|_| TransferError::Stalled)??.ok_or(TransferError::Ended)?;
             let (envelope, answer) = wire::install_response_from_wire(&answer, transfer.term)?;
             if envelope.from != self.peer.id || envelope.check(self.actor.identity()).is_err() {
                 self.actor.refused().await?;
-                return Err(Failed::OtherNode { node: envelope.from });
+                return Err(TransferError::OtherNode { node: envelope.from });
             }
             let next_offset = match answer {
                 InstallAnswer::Last(response) => return Ok((envelope, response)),
                 InstallAnswer::Received(next_offset) => next_offset,
             };
-            let Acknowledged { begun, next_offset: before } = *progress.borrow();
+            let TransferProgress { begun, next_offset: before } = *progress.borrow();
             let most = if begun.is_none() { file.size_bytes } else { *sent.borrow() };
             if next_offset > most {
-                return Err(Failed::Unsent { next_offset, sent: most });
+                return Err(TransferError::Unsent { next_offset, sent: most });
             }
             if begun.is_none() {
                 info!(
@@ -279,7 +279,7 @@ impl Courier {
             // A peer that has the whole file repeats this while it checks and installs it.
             if begun.is_none() || next_offset > before || next_offset == file.size_bytes {
                 deadline = Instant::now() + PATIENCE;
-                progress.send_replace(Acknowledged { begun: begun.or(Some(next_offset)), next_offset });
+                progress.send_replace(TransferProgress { begun: begun.or(Some(next_offset)), next_offset });
             }
             if told.elapsed() >= NEWS {
                 told = Instant::now();
@@ -295,12 +295,12 @@ async fn push(
     announcement: v1::InstallSnapshotRequest,
     mut pace: Pace,
     requests: &mpsc::Sender<v1::InstallSnapshotRequest>,
-    acknowledged: &mut watch::Receiver<Acknowledged>,
+    acknowledged: &mut watch::Receiver<TransferProgress>,
     sent: &watch::Sender<u64>,
-) -> Failed {
+) -> TransferError {
     loop {
         let offset = {
-            let has_room = |now: &Acknowledged| {
+            let has_room = |now: &TransferProgress| {
                 let offset = *sent.borrow();
                 now.begun.is_some() && offset < now.next_offset.saturating_add(WINDOW_BYTES)
             };

@@ -48,7 +48,7 @@ use crate::budget::{ConnectionBudget, MAX_HEADER_BYTES, RequestTicket};
 use crate::client::net::{Duplex, Stream};
 use crate::observe::audit::Audit;
 use crate::observe::traces::Trace;
-use crate::tls::{Accepted, Certificate, HANDSHAKE};
+use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 use crate::{grpc, http};
 
 /// What a stream may send before it is read: a whole request, so that a Set never waits for a window.
@@ -145,12 +145,12 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
     let handshakes = Arc::clone(&port.handshakes);
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream)).await {
         // Its authority may be that of the clients, too.
-        Some(Ok(Accepted::Tls(_, Some(shown))))
+        Some(Ok(AcceptedStream::Tls(_, Some(shown))))
             if port.audience == Audience::Peers && !shown.certificate.is_of_node() =>
         {
             handshakes.failed(format!("the certificate of {} is no node's", shown.certificate));
         }
-        Some(Ok(Accepted::Tls(stream, shown))) => {
+        Some(Ok(AcceptedStream::Tls(stream, shown))) => {
             if let (Some(audit), Some(shown)) = (&port.audit, &shown) {
                 audit.login(from, &shown.certificate);
             }
@@ -162,7 +162,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             };
             serve_stream(port, stream, remote, proof_ends, stopping).await;
         }
-        Some(Ok(Accepted::Plain(stream))) => {
+        Some(Ok(AcceptedStream::Plain(stream))) => {
             handshakes.failed("the other side does not speak TLS: it has to use https://");
             turn_away(stream, ApiError::needs_tls()).await;
         }

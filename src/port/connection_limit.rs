@@ -83,13 +83,13 @@ pub(crate) struct Places {
 }
 
 /// The place of a connection, until it is dropped.
-pub(super) struct Taken {
+pub(super) struct ConnectionPlace {
     _permit: OwnedSemaphorePermit,
     from: IpAddr,
     places: Arc<Places>,
 }
 
-impl Drop for Taken {
+impl Drop for ConnectionPlace {
     fn drop(&mut self) {
         let mut addresses = self.places.addresses();
         if let Entry::Occupied(mut count) = addresses.entry(self.from) {
@@ -104,7 +104,7 @@ impl Drop for Taken {
 /// What a new connection gets.
 pub(super) enum Place {
     /// A place.
-    Served(Taken),
+    Served(ConnectionPlace),
     /// No place: the connection is told this reason.
     TurnedAway(OwnedSemaphorePermit, ApiError),
     /// Nothing.
@@ -140,7 +140,7 @@ impl Places {
     }
 
     /// A place for a connection from this address, if it may have one.
-    fn try_take(self: Arc<Self>, from: IpAddr) -> Option<Taken> {
+    fn try_take(self: Arc<Self>, from: IpAddr) -> Option<ConnectionPlace> {
         let from = network(from);
         let mut addresses = self.addresses();
         let has = addresses.get(&from).copied().unwrap_or_default();
@@ -150,7 +150,7 @@ impl Places {
         let permit = Arc::clone(&self.free).try_acquire_owned().ok()?;
         *addresses.entry(from).or_default() += 1;
         drop(addresses);
-        Some(Taken { _permit: permit, from, places: self })
+        Some(ConnectionPlace { _permit: permit, from, places: self })
     }
 
     pub(super) fn take(self: Arc<Self>, from: IpAddr) -> Place {

@@ -17,7 +17,7 @@ use super::directory::founded_alone;
 use crate::actor::NodeHandle;
 use crate::config::{HttpUrl, ServerConfig};
 use crate::peer::Dialer;
-use crate::peer::join::Moved;
+use crate::peer::join::AddressChange;
 use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
 use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
@@ -57,7 +57,7 @@ pub(super) struct OwnAddress {
     /// Identifies this process.
     pub(super) run_id: u64,
     /// This member at the URL that a setting names, if there is one.
-    stated: Option<Stated>,
+    stated: Option<AddressClaim>,
     /// Where it listens for its peers.
     listens: String,
     /// Where others may find it: what it says in handshakes.
@@ -65,8 +65,8 @@ pub(super) struct OwnAddress {
 }
 
 #[derive(Clone, Debug)]
-struct Stated {
-    moved: Moved,
+struct AddressClaim {
+    moved: AddressChange,
     source: Source,
 }
 
@@ -107,8 +107,8 @@ impl OwnAddress {
             (None, Some(_)) => Source::List,
             (None, None) => Source::Listener,
         };
-        let stated = url.map(|url| Stated {
-            moved: Moved {
+        let stated = url.map(|url| AddressClaim {
+            moved: AddressChange {
                 name: meta.name.clone(),
                 incarnation: meta.incarnation,
                 peer_url: url.to_string(),
@@ -144,7 +144,7 @@ impl OwnAddress {
             let (own, others): (Vec<_>, Vec<_>) =
                 status.members.into_iter().partition(|member| member.id == header.node);
             // Any setting may be out of date. Where this member cannot reach itself, the others try what its handshakes say.
-            if let Some(Stated { moved, .. }) = &self.stated
+            if let Some(AddressClaim { moved, .. }) = &self.stated
                 && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
             {
                 for MemberStatus { name, peer_urls, .. } in others {
@@ -163,7 +163,7 @@ impl OwnAddress {
                 self.say_if_nobody_finds_it(&dialer, header, own, status.leader.is_some()).await;
             }
             if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_NEWS
-                && let Some(Stated { moved, .. }) = &self.stated
+                && let Some(AddressClaim { moved, .. }) = &self.stated
             {
                 let why = refusals.join("; ");
                 warn!(
@@ -182,7 +182,7 @@ impl OwnAddress {
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
         let stated = self.stated.as_ref().filter(|stated| stated.source != Source::Listener);
-        let Some(Stated { moved, source }) = stated else {
+        let Some(AddressClaim { moved, source }) = stated else {
             return Ok(configured.into_iter().next().unwrap_or_default());
         };
         let peer_url = moved.peer_url.clone();
@@ -236,8 +236,8 @@ impl OwnAddress {
         looked_for.dedup();
         for url in &looked_for {
             match self.who_is_at(dialer, header, url).await {
-                Some(Found::This) => return,
-                Some(Found::Copy) => {
+                Some(Occupant::This) => return,
+                Some(Occupant::Copy) => {
                     warn!(
                         url,
                         "another process runs there with a copy of this data directory, and the cluster goes on with that one: \
@@ -267,11 +267,11 @@ impl OwnAddress {
     }
 
     async fn is_here(&self, dialer: &Dialer, own: Header, url: &str) -> bool {
-        self.who_is_at(dialer, own, url).await == Some(Found::This)
+        self.who_is_at(dialer, own, url).await == Some(Occupant::This)
     }
 
     /// Whether this member is at this URL, which refuses a message that says it is from itself.
-    async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Found> {
+    async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
         let asked = async {
             let channel = dialer.connect(&self.name, url, |endpoint| endpoint).await.ok()?;
             let node = own.node.get();
@@ -286,15 +286,15 @@ impl OwnAddress {
         let refusal = tokio::time::timeout(LEADER_ANSWERS, asked).await.ok().flatten()?;
         let says = |what: Refusal| refusal.message() == what.to_string();
         if says(Refusal::ImpossibleSender(own.node)) {
-            return Some(Found::This);
+            return Some(Occupant::This);
         }
-        says(Refusal::RunsTwice { name: self.name.clone() }).then_some(Found::Copy)
+        says(Refusal::RunsTwice { name: self.name.clone() }).then_some(Occupant::Copy)
     }
 }
 
 /// Which process of a member is at a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum Occupant {
     /// The one that asks.
     This,
     /// One with a copy of its data directory.

@@ -20,10 +20,10 @@ use super::routes::newcomer_router;
 use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::api::ApiError;
 use crate::client::HttpUrl;
-use crate::config::{ConfigError, Existing, Founded, ServerConfig};
-use crate::grpc::Reworded;
+use crate::config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
+use crate::grpc::ErrorLayer;
 use crate::peer::Dialer;
-use crate::peer::join::{Introduced, JoinResult, Joined, MAX_CALLERS, Newcomer, NewcomerService};
+use crate::peer::join::{Admission, FounderInfo, JoinResult, MAX_CALLERS, Newcomer, NewcomerService};
 use crate::proto::v1::raft_server::RaftServer;
 use crate::server::systemd;
 
@@ -57,7 +57,7 @@ pub(crate) fn open_directory(config: &ServerConfig) -> Result<Directory, StartEr
                 Err(StartError::Displaced { .. }) if has_moved => {}
                 checked => checked?,
             }
-            let existing = Existing {
+            let existing = StoredIdentity {
                 identity: meta.identity(),
                 name: &meta.name,
                 restored_from: meta.restored_from,
@@ -124,15 +124,15 @@ pub fn found_directory(config: &ServerConfig) -> Result<(), StartError> {
 fn founder(
     config: &ServerConfig,
     meta: Meta,
-    others: &BTreeMap<String, Introduced>,
+    others: &BTreeMap<String, FounderInfo>,
 ) -> Result<Meta, ConfigError> {
     let meta = if meta.standing == Standing::Restored {
         meta
     } else {
-        let Founded { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
+        let NewIdentity { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
         Meta { cluster_id: cluster, node_id: node, members, ..meta }
     };
-    let own = Introduced { incarnation: meta.incarnation, feature_level: config.feature_level };
+    let own = FounderInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
     let said =
         |member: &Member| if member.id == meta.node_id { Some(&own) } else { others.get(&member.name) };
     let known = meta.members.iter().filter_map(|member| Some((member.id, said(member)?)));
@@ -202,7 +202,7 @@ pub(super) async fn become_member(
         is_restored,
         callers,
     };
-    let routes = Routes::new(Reworded(RaftServer::new(service))).into_axum_router();
+    let routes = Routes::new(ErrorLayer(RaftServer::new(service))).into_axum_router();
     let names = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
     let (awaited, missing) = watch::channel(names);
     let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
@@ -234,7 +234,7 @@ fn member_meta(
             let why = "its cluster exists already: a node that joins it needs an empty directory";
             return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
         }
-        JoinResult::Joined(Joined {
+        JoinResult::Joined(Admission {
             identity: Identity { cluster, node },
             added_index,
             members,
@@ -322,7 +322,7 @@ fn damaged(dir: &Path, name: &str, database: &StartState, error: LogError) -> St
 }
 
 /// A data directory, read and ready to be written.
-pub(super) struct Opened {
+pub(super) struct OpenDirectory {
     pub(super) directory: Directory,
     pub(super) files: SnapshotFiles,
     pub(super) database: StartState,
@@ -331,7 +331,7 @@ pub(super) struct Opened {
 }
 
 /// Opens the directory, loads the newest database file, and recovers and flushes the log.
-pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Opened, StartError> {
+pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
     let meta = directory.meta().expect("the directory has an identity");
     let identity = meta.identity();
     directory.check_log()?;
@@ -372,5 +372,5 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         term = recovered.hard_state.term.get(),
         "recovered the log"
     );
-    Ok(Opened { directory, files, database, log, recovered })
+    Ok(OpenDirectory { directory, files, database, log, recovered })
 }

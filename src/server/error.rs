@@ -6,7 +6,7 @@ use lograft_storage::database::DatabaseError;
 use lograft_storage::{DirectoryError, LogError};
 
 use crate::config::ConfigError;
-use crate::peer::join::NotAwaited;
+use crate::peer::join::JoinRefusal;
 
 /// Why a node does not start.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub enum StartError {
     },
     /// The cluster exists, and does not wait for this data directory.
     #[error(transparent)]
-    NotAwaited(#[from] NotAwaited),
+    NotAwaited(#[from] JoinRefusal),
     /// A restored directory has lost its backup before the first start.
     #[error(
         "{path} was restored from a backup, and the database file with it cannot be used: {why}: move the directory away, and \

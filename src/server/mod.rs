@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tracing::{info, warn};
 
 use address::OwnAddress;
-use directory::{Opened, become_member, open};
+use directory::{OpenDirectory, become_member, open};
 use ports::{Listeners, Ports, PortsTls};
 use routes::{client_router, observer_router, peer_router};
 
@@ -93,7 +93,7 @@ impl Server {
         }
         let audit = open_audit(&config)?;
         let directory = members_directory(&config, &tls).await?;
-        let Opened { directory, files, database, log, recovered } = open(&config, directory)?;
+        let OpenDirectory { directory, files, database, log, recovered } = open(&config, directory)?;
         let meta = directory.meta().expect("the directory has an identity");
         let metrics = open_metrics(&config)?;
         background.spawn(Arc::clone(&metrics).keep_recent().boxed());

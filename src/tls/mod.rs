@@ -76,13 +76,13 @@ pub(crate) struct Tls {
 
 #[derive(Debug)]
 struct Current {
-    loaded: Loaded,
+    loaded: Credentials,
     versions: Vec<Version>,
 }
 
 /// What the files say.
 #[derive(Clone, Debug)]
-struct Loaded {
+struct Credentials {
     server: Arc<ServerConfig>,
     /// For connections to other nodes; `None`: no authority is trusted.
     client: Option<Arc<ClientConfig>>,
@@ -123,7 +123,7 @@ impl PeerCertificate {
 }
 
 /// A new connection.
-pub(crate) enum Accepted {
+pub(crate) enum AcceptedStream {
     /// With the certificate that the other side has shown.
     Tls(Box<server::TlsStream<Stream>>, Option<PeerCertificate>),
     /// The other side does not speak TLS.
@@ -146,20 +146,20 @@ impl Tls {
     }
 
     /// Makes the handshake with whoever has connected.
-    pub(crate) async fn accept(&self, mut stream: Stream) -> io::Result<Accepted> {
+    pub(crate) async fn accept(&self, mut stream: Stream) -> io::Result<AcceptedStream> {
         let mut first = [0];
         let mut buffer = ReadBuf::new(&mut first);
         if poll_fn(|context| stream.poll_peek(context, &mut buffer)).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         if first != [HANDSHAKE] {
-            return Ok(Accepted::Plain(stream));
+            return Ok(AcceptedStream::Plain(stream));
         }
-        let Loaded { server, authorities, .. } = self.loaded();
+        let Credentials { server, authorities, .. } = self.loaded();
         let stream = TlsAcceptor::from(server).accept(stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let shown = PeerCertificate::read(chain, authorities).map_err(io::Error::other)?;
-        Ok(Accepted::Tls(Box::new(stream), shown))
+        Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
     /// Waits until a certificate is no longer valid: it has expired, or its authority was withdrawn.
@@ -229,7 +229,7 @@ impl Tls {
 
     /// Why other members will refuse this one, if they will.
     pub(crate) fn misfit(&self, member: &str, cluster: ClusterId) -> Option<String> {
-        let Loaded { own, .. } = self.loaded();
+        let Credentials { own, .. } = self.loaded();
         let advice = || own.advice(member, Some(cluster));
         let cert = self.files.cert.display();
         (!own.is_of(member, Some(cluster))).then(|| {
@@ -242,7 +242,7 @@ impl Tls {
         self.loaded().warnings(&self.files)
     }
 
-    fn loaded(&self) -> Loaded {
+    fn loaded(&self) -> Credentials {
         self.current.lock().unwrap_or_else(PoisonError::into_inner).loaded.clone()
     }
 
@@ -272,7 +272,7 @@ impl Tls {
     }
 }
 
-impl Loaded {
+impl Credentials {
     fn warnings(&self, files: &PortTls) -> Vec<String> {
         let key = files.key.display();
         let public = self.is_key_public.then(|| {
@@ -286,7 +286,7 @@ impl Loaded {
 }
 
 /// Warns if the certificate has expired or will soon, or if its key is no secret.
-fn warn_of(files: &PortTls, loaded: &Loaded) {
+fn warn_of(files: &PortTls, loaded: &Credentials) {
     for warning in loaded.warnings(files) {
         warn!(cert = %files.cert.display(), "{warning}");
     }
@@ -337,7 +337,7 @@ fn versions(files: &PortTls) -> Vec<Version> {
     files.all().map(version).collect()
 }
 
-fn load(files: &PortTls) -> Result<Loaded, String> {
+fn load(files: &PortTls) -> Result<Credentials, String> {
     let (cert, key) = (tls::certificates(&files.cert)?, tls::private_key(&files.key)?);
     let authorities = files.trusted_ca.as_deref().map(tls::authorities).transpose()?.map(Arc::new);
     let misfit = |error| tls::misfit(&files.cert, &files.key, &error);
@@ -360,7 +360,7 @@ fn load(files: &PortTls) -> Result<Loaded, String> {
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
     let client = authorities.clone().map(|authorities| member::client(authorities, cert, key));
-    Ok(Loaded {
+    Ok(Credentials {
         authorities,
         server: Arc::new(server),
         client: client.transpose().map_err(misfit)?.map(Arc::new),

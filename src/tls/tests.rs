@@ -186,12 +186,12 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
         match to.accept(Box::new(stream)).await {
-            Ok(Accepted::Tls(mut stream, shown)) => {
+            Ok(AcceptedStream::Tls(mut stream, shown)) => {
                 // The other side may have gone.
                 let _ = stream.write_all(b"!").await;
                 shown.map(|shown| shown.certificate.is_of("n1", Some(ClusterId::new(7))))
             }
-            Ok(Accepted::Plain(_)) => panic!("it speaks TLS"),
+            Ok(AcceptedStream::Plain(_)) => panic!("it speaks TLS"),
             Err(_) => None,
         }
     };
@@ -322,7 +322,7 @@ async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let client = Tls::open(client).unwrap();
     let accepting = async { port.accept(Box::new(listener.accept().await.unwrap().0)).await };
     let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", None));
-    let Ok(Accepted::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
+    let Ok(AcceptedStream::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
     shown
 }
 

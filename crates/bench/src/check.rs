@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::Found;
+use super::KeyContent;
 use lograft_client::Error;
 
 /// How many findings are kept as text.
@@ -32,7 +32,7 @@ struct Write {
 
 /// The result of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckReport {
     /// How many keys were read.
     pub keys: u64,
     /// How many of them held something else than they must.
@@ -86,7 +86,7 @@ impl Ledger {
     pub(super) fn judge(
         &self,
         key: u64,
-        found: Option<&Found>,
+        found: Option<&KeyContent>,
         value: impl Fn(u64) -> String,
     ) -> Result<(), String> {
         let (last, unknown) = {
@@ -121,7 +121,7 @@ impl Ledger {
     }
 }
 
-impl Checked {
+impl CheckReport {
     /// Counts a key as read or unread, and as wrong if its value is.
     pub(super) fn count(&mut self, key: &str, read: Result<Result<(), String>, Error>) {
         let finding = match read {
@@ -154,11 +154,11 @@ mod tests {
         format!("value {sequence}")
     }
 
-    fn found(sequence: u64, mod_revision: u64) -> Option<Found> {
-        Some(Found { value: value(sequence), mod_revision })
+    fn found(sequence: u64, mod_revision: u64) -> Option<KeyContent> {
+        Some(KeyContent { value: value(sequence), mod_revision })
     }
 
-    fn judge(ledger: &Ledger, found: Option<Found>) -> Result<(), String> {
+    fn judge(ledger: &Ledger, found: Option<KeyContent>) -> Result<(), String> {
         ledger.judge(0, found.as_ref(), value)
     }
 
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_check_counts_and_keeps_the_first_findings() {
-        let mut checked = Checked::default();
+        let mut checked = CheckReport::default();
         checked.count("a", Ok(Ok(())));
         assert!(checked.is_right());
         for _ in 0..10 {

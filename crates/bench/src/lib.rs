@@ -33,7 +33,7 @@ use futures_util::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-pub use check::Checked;
+pub use check::CheckReport;
 use check::Ledger;
 use keys::Keys;
 pub use plan::{Distribution, MAX_KEYS, Plan};
@@ -56,12 +56,12 @@ pub trait Target: Send + Sync + 'static {
         &self,
         key: String,
         serializable: bool,
-    ) -> impl Future<Output = Result<Option<Found>, Error>> + Send;
+    ) -> impl Future<Output = Result<Option<KeyContent>, Error>> + Send;
 }
 
 /// What a key holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct KeyContent {
     /// The value.
     pub value: String,
     /// The revision of the write that stored it.
@@ -76,9 +76,9 @@ impl Target for Client {
         Ok(answer.header.unwrap_or_default().revision)
     }
 
-    async fn get(&self, key: String, serializable: bool) -> Result<Option<Found>, Error> {
+    async fn get(&self, key: String, serializable: bool) -> Result<Option<KeyContent>, Error> {
         let answer = Self::get(self, v1::GetRequest { key, serializable, ..Default::default() }).await?;
-        Ok(answer.kv.map(|kv| Found { value: kv.value, mod_revision: kv.mod_revision }))
+        Ok(answer.kv.map(|kv| KeyContent { value: kv.value, mod_revision: kv.mod_revision }))
     }
 }
 
@@ -218,10 +218,10 @@ impl<T: Target> Load<T> {
 
     /// Reads back every key that has an acknowledged write; `None` if the plan has no check. If a connection fails, the
     /// others are tried before the key counts as unread.
-    pub async fn check(self: &Arc<Self>) -> Option<Checked> {
+    pub async fn check(self: &Arc<Self>) -> Option<CheckReport> {
         self.ledger.as_ref()?;
         let meter = Meter::from(Instant::now());
-        let (next, checked) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Checked::default())));
+        let (next, checked) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(CheckReport::default())));
         self.each_client(&meter, |load, _, client| {
             let (next, checked) = (Arc::clone(&next), Arc::clone(&checked));
             async move {
@@ -307,7 +307,7 @@ impl<T: Target> Load<T> {
     }
 
     /// Asks each connection until one responds, beginning with the client's own.
-    async fn read_back(&self, client: usize, key: u64) -> Result<Option<Found>, Error> {
+    async fn read_back(&self, client: usize, key: u64) -> Result<Option<KeyContent>, Error> {
         let mut read = self.connection(client).get(self.plan.key(key), false).await;
         for other in 1..self.connections.len() {
             if read.is_ok() || self.is_stopped() {

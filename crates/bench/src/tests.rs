@@ -7,7 +7,7 @@ use super::*;
 /// A store that acknowledges every write, except as told.
 #[derive(Default)]
 struct InMemory {
-    map: Mutex<BTreeMap<String, Found>>,
+    map: Mutex<BTreeMap<String, KeyContent>>,
     writes: AtomicU64,
     /// The fate of the write with this number.
     fault: Option<fn(u64) -> Fault>,
@@ -31,16 +31,16 @@ impl Target for InMemory {
             Fault::None => {}
             Fault::Lost => return Ok(mod_revision),
             Fault::Unknown => {
-                map.insert(key, Found { value, mod_revision });
+                map.insert(key, KeyContent { value, mod_revision });
                 return Err(Error::UnknownOutcome("the response was lost".to_owned()));
             }
             Fault::NotApplied => return Err(Error::Failed("no leader".to_owned())),
         }
-        map.insert(key, Found { value, mod_revision });
+        map.insert(key, KeyContent { value, mod_revision });
         Ok(mod_revision)
     }
 
-    async fn get(&self, key: String, _serializable: bool) -> Result<Option<Found>, Error> {
+    async fn get(&self, key: String, _serializable: bool) -> Result<Option<KeyContent>, Error> {
         Ok(self.map.lock().unwrap().get(&key).cloned())
     }
 }
@@ -62,7 +62,7 @@ async fn a_fill_writes_each_key_once_and_the_check_finds_them() {
     let map = load.connections[0].map.lock().unwrap().clone();
     assert_eq!(map.len(), 1000);
     assert!(map.iter().all(|(key, found)| key.len() == 16 && found.value.len() == 256));
-    assert_eq!(load.check().await.unwrap(), Checked { keys: 1000, ..Checked::default() });
+    assert_eq!(load.check().await.unwrap(), CheckReport { keys: 1000, ..CheckReport::default() });
     assert_eq!(load.done(), 2000);
 }
 

@@ -92,7 +92,7 @@ enum RoleVerb {
     List(Plain),
     /// Remove a role, also from its users
     #[command(visible_alias = "rm")]
-    Remove(Named),
+    Remove(NameArgs),
 }
 
 /// What the users of a role may add to, until there is so much.
@@ -113,7 +113,7 @@ struct QuotaArgs {
 }
 
 #[derive(Debug, Args)]
-struct Named {
+struct NameArgs {
     /// The name
     name: String,
     #[command(flatten)]
@@ -142,7 +142,7 @@ enum UserVerb {
     List(Plain),
     /// Remove a user with their tokens
     #[command(visible_alias = "rm")]
-    Remove(Named),
+    Remove(NameArgs),
 }
 
 #[derive(Debug, Args)]

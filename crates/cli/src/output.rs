@@ -19,9 +19,11 @@ pub fn print(text: &str) -> Result<(), Failure> {
 /// The same for bytes.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     match write(bytes) {
-        Printed::All => Ok(()),
-        Printed::NobodyReads => std::process::exit(0),
-        Printed::Failed(error) => Err(Failure::new(Code::Error, format!("cannot write to stdout: {error}"))),
+        PrintResult::All => Ok(()),
+        PrintResult::NobodyReads => std::process::exit(0),
+        PrintResult::Failed(error) => {
+            Err(Failure::new(Code::Error, format!("cannot write to stdout: {error}")))
+        }
     }
 }
 
@@ -74,7 +76,7 @@ pub fn quoted(word: &str) -> String {
 }
 
 /// The result of writing to stdout.
-pub enum Printed {
+pub enum PrintResult {
     /// It is written.
     All,
     /// The reader is gone.
@@ -84,12 +86,12 @@ pub enum Printed {
 }
 
 /// Writes to stdout and returns the result.
-pub fn write(bytes: &[u8]) -> Printed {
+pub fn write(bytes: &[u8]) -> PrintResult {
     let mut stdout = std::io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Ok(()) => Printed::All,
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Printed::NobodyReads,
-        Err(error) => Printed::Failed(error),
+        Ok(()) => PrintResult::All,
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => PrintResult::NobodyReads,
+        Err(error) => PrintResult::Failed(error),
     }
 }
 

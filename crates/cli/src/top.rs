@@ -15,10 +15,10 @@ use tokio::sync::mpsc;
 use tokio::time::{self, Instant, MissedTickBehavior};
 
 use super::args::ClientArgs;
+use super::events::EventReporter;
 use super::exit::{Code, Failure};
-use super::news::News;
 use super::verbs::{client, client_endpoint, connect_to, run_to_its_end};
-use lograft_client::diagnosis::{self, Asked, Finding, Grade};
+use lograft_client::diagnosis::{self, Finding, Grade, Inquiry};
 use lograft_client::v1;
 use lograft_client::{Client, Error};
 
@@ -137,7 +137,7 @@ impl Members {
 #[derive(Default)]
 struct View {
     answers: Vec<Answer>,
-    news: Option<News>,
+    news: Option<EventReporter>,
     events: VecDeque<String>,
     revision: Option<u64>,
     /// The latest first.
@@ -152,7 +152,7 @@ impl View {
         self.problem = None;
         let names: Vec<String> = answers.iter().map(|(name, _)| name.clone()).collect();
         let news = self.news.take().filter(|news| news.names() == names);
-        let mut news = news.unwrap_or_else(|| News::new(names));
+        let mut news = news.unwrap_or_else(|| EventReporter::new(names));
         let seen: Vec<_> =
             answers.iter().map(|(_, answer)| answer.as_ref().ok().cloned().map(Into::into)).collect();
         news.observe(&seen).into_iter().for_each(|line| self.events.push_front(line));
@@ -176,13 +176,13 @@ impl View {
     }
 
     fn leader(&self) -> Option<&v1::StatusResponse> {
-        let (name, _) = diagnosis::leader(&Asked::named(&self.answers))?;
+        let (name, _) = diagnosis::leader(&Inquiry::named(&self.answers))?;
         self.statuses().find(|status| status.name == name)
     }
 
     fn summary(&self) -> String {
         let up = self.statuses().count();
-        let leader = diagnosis::leader(&Asked::named(&self.answers));
+        let leader = diagnosis::leader(&Inquiry::named(&self.answers));
         let leader =
             leader.map_or_else(|| "nobody leads".to_owned(), |(leader, _)| format!("{leader} leads"));
         format!("{leader}; {up} of {} members answer", self.answers.len())
@@ -218,7 +218,7 @@ impl View {
 
     /// What is wrong, the worst first.
     fn findings(&self) -> Vec<Line<'static>> {
-        let findings = diagnosis::diagnose(&Asked::named(&self.answers)).into_iter();
+        let findings = diagnosis::diagnose(&Inquiry::named(&self.answers)).into_iter();
         let line = |finding: Finding| match finding.grade {
             Grade::Ok => None,
             Grade::Warning => Some(Line::from(finding.text).yellow()),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lograft_types::LARGEST_VALUE_BYTES;
 
 use lograft_client::HttpUrl;
-use lograft_client::diagnosis::{Asked, Grade, diagnose};
+use lograft_client::diagnosis::{Grade, Inquiry, diagnose};
 use lograft_client::v1;
 use lograft_client::{Answers, Client, Error, Options};
 
@@ -56,7 +56,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     output::print(&render::status(args.client.write_out, &answers))?;
     // The document has the warnings.
     let least = if args.client.write_out == Format::Json { Grade::Wrong } else { Grade::Warning };
-    let findings = diagnose(&Asked::named(&answers));
+    let findings = diagnose(&Inquiry::named(&answers));
     findings.iter().filter(|finding| finding.grade >= least).for_each(|finding| say(&finding.text));
     verdict(&answers).map_err(|code| Failure::new(code, ""))?;
     let header = |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);

@@ -15,12 +15,12 @@ use super::{Error, v1};
 /// The largest response: a server may allow values far above the default limit of gRPC clients.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
 
-type Sent<A> = BoxFuture<'static, Result<A, Status>>;
+type ResponseFuture<A> = BoxFuture<'static, Result<A, Status>>;
 
 /// A method of the API, and how it is called. `A`: what comes back, one encoded message or a stream of them.
 pub(super) struct Call<A> {
     method: &'static str,
-    send: fn(Grpc<Channel>, PathAndQuery, Request<Bytes>) -> Sent<A>,
+    send: fn(Grpc<Channel>, PathAndQuery, Request<Bytes>) -> ResponseFuture<A>,
 }
 
 impl<A> Clone for Call<A> {
@@ -34,10 +34,10 @@ impl<A> Copy for Call<A> {}
 impl Call<Bytes> {
     /// One message there, one back.
     pub(super) fn unary(method: &'static str) -> Self {
-        let send = |mut grpc: Grpc<Channel>, path, request| -> Sent<_> {
+        let send = |mut grpc: Grpc<Channel>, path, request| -> ResponseFuture<_> {
             Box::pin(async move {
                 ready(&mut grpc).await?;
-                Ok(grpc.unary(request, path, Encoded).await?.into_inner())
+                Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
             })
         };
         Self { method, send }
@@ -45,11 +45,11 @@ impl Call<Bytes> {
 
     /// One message there, one back, of a method that takes and returns streams.
     pub(super) fn first_of_stream(method: &'static str) -> Self {
-        let send = |mut grpc: Grpc<Channel>, path, request: Request<Bytes>| -> Sent<_> {
+        let send = |mut grpc: Grpc<Channel>, path, request: Request<Bytes>| -> ResponseFuture<_> {
             Box::pin(async move {
                 ready(&mut grpc).await?;
                 let request = request.map(|message| stream::iter([message]));
-                let mut answers = grpc.streaming(request, path, Encoded).await?.into_inner();
+                let mut answers = grpc.streaming(request, path, RawCodec).await?.into_inner();
                 answers.message().await?.ok_or_else(|| Status::unavailable("the node is shutting down"))
             })
         };
@@ -60,10 +60,10 @@ impl Call<Bytes> {
 impl Call<Streaming<Bytes>> {
     /// One message there, a stream back: see [`next_message`].
     pub(super) fn streaming(method: &'static str) -> Self {
-        let send = |mut grpc: Grpc<Channel>, path, request| -> Sent<_> {
+        let send = |mut grpc: Grpc<Channel>, path, request| -> ResponseFuture<_> {
             Box::pin(async move {
                 ready(&mut grpc).await?;
-                Ok(grpc.server_streaming(request, path, Encoded).await?.into_inner())
+                Ok(grpc.server_streaming(request, path, RawCodec).await?.into_inner())
             })
         };
         Self { method, send }
@@ -72,7 +72,7 @@ impl Call<Streaming<Bytes>> {
 
 impl<A> Call<A> {
     /// Makes the call.
-    pub(super) fn send(self, channel: Channel, request: Request<Bytes>) -> Sent<A> {
+    pub(super) fn send(self, channel: Channel, request: Request<Bytes>) -> ResponseFuture<A> {
         let grpc = Grpc::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
         (self.send)(grpc, PathAndQuery::from_static(self.method), request)
     }
@@ -115,9 +115,9 @@ fn unreadable(error: &prost::DecodeError) -> String {
 
 /// Messages that are encoded already.
 #[derive(Clone, Copy, Default)]
-struct Encoded;
+struct RawCodec;
 
-impl Codec for Encoded {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -132,7 +132,7 @@ impl Codec for Encoded {
     }
 }
 
-impl Encoder for Encoded {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -142,7 +142,7 @@ impl Encoder for Encoded {
     }
 }
 
-impl Decoder for Encoded {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 

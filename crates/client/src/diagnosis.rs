@@ -77,7 +77,7 @@ impl Finding {
 
 /// A node that was asked for its status.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked<'a> {
+pub struct Inquiry<'a> {
     /// Where it was asked.
     pub at: &'a str,
     /// Somebody has named this address, so a node must answer there. Otherwise a member gives it to its clients.
@@ -85,7 +85,7 @@ pub struct Asked<'a> {
     pub answer: &'a Result<v1::StatusResponse, Error>,
 }
 
-impl<'a> Asked<'a> {
+impl<'a> Inquiry<'a> {
     /// The nodes at these addresses, which somebody has named.
     pub fn named(answers: &'a [(String, Result<v1::StatusResponse, Error>)]) -> Vec<Self> {
         answers.iter().map(|(at, answer)| Self { at, is_named: true, answer }).collect()
@@ -93,7 +93,7 @@ impl<'a> Asked<'a> {
 }
 
 /// All findings, the worst first.
-pub fn diagnose(asked: &[Asked<'_>]) -> Vec<Finding> {
+pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let clusters = clusters(asked);
     let mut findings = Vec::new();
     if clusters.len() > 1 {
@@ -138,7 +138,7 @@ pub fn diagnose(asked: &[Asked<'_>]) -> Vec<Finding> {
 /// What the cluster of a data directory says about it, if one of its nodes has answered: another directory may have taken its
 /// place. `added_index`: the entry that added its node.
 pub fn of_directory(
-    asked: &[Asked<'_>],
+    asked: &[Inquiry<'_>],
     dir: &str,
     cluster_id: u64,
     node_id: u64,
@@ -178,19 +178,19 @@ pub fn of_directory(
 }
 
 /// Who leads, and in which term.
-pub fn leader(asked: &[Asked<'_>]) -> Option<(String, u64)> {
+pub fn leader(asked: &[Inquiry<'_>]) -> Option<(String, u64)> {
     let clusters = clusters(asked);
     let found = clusters.values().find_map(|cluster| Some((cluster, cluster.leader()?)));
     found.map(|(cluster, (id, term))| (cluster.name(id), term))
 }
 
 /// Whether no election is going on: in each cluster, all members that answer agree who leads, and so does the leader.
-pub fn is_settled(asked: &[Asked<'_>]) -> bool {
+pub fn is_settled(asked: &[Inquiry<'_>]) -> bool {
     clusters(asked).values().all(Cluster::is_settled)
 }
 
 /// Where clients reach the members that have not been asked.
-pub fn unasked(asked: &[Asked<'_>]) -> Vec<String> {
+pub fn unasked(asked: &[Inquiry<'_>]) -> Vec<String> {
     let urls = clusters(asked).into_values().flat_map(|cluster| {
         let answers = |id| cluster.answers.iter().any(|(_, status)| node_id(status) == id);
         let silent = cluster.members().iter().filter(|member| !answers(member.id));
@@ -200,7 +200,7 @@ pub fn unasked(asked: &[Asked<'_>]) -> Vec<String> {
 }
 
 /// Those that have answered, by their cluster.
-fn clusters<'a>(asked: &[Asked<'a>]) -> BTreeMap<u64, Cluster<'a>> {
+fn clusters<'a>(asked: &[Inquiry<'a>]) -> BTreeMap<u64, Cluster<'a>> {
     let mut clusters: BTreeMap<u64, Cluster<'a>> = BTreeMap::new();
     for asked in asked {
         if let Ok(status) = asked.answer {

@@ -17,7 +17,7 @@ use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::error::Error;
-use super::net::{self, Connecting, Duplex};
+use super::net::{self, ConnectFuture, Duplex};
 use super::tls::{self, TlsFiles};
 use super::url::HttpUrl;
 use super::wording::innermost;
@@ -180,7 +180,7 @@ struct Dial {
 }
 
 impl Dial {
-    fn connect(&mut self) -> Connecting {
+    fn connect(&mut self) -> ConnectFuture {
         let (authority, tls, once) = (self.authority.clone(), self.tls.take(), self.once.take());
         Box::pin(async move {
             let Some((first, open)) = once else { return Err(io::Error::other("the connection was lost")) };

@@ -136,7 +136,7 @@ fn without_delay(stream: TcpStream) -> Stream {
 }
 
 /// A connection that is being made.
-pub type Connecting = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
+pub type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 
 /// Makes a channel for gRPC. `connect` makes each connection that it needs, with TLS if that is wanted.
 ///
@@ -146,12 +146,12 @@ pub type Connecting = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 /// That of the first connection.
 pub fn channel(
     endpoint: Endpoint,
-    connect: Box<dyn FnMut() -> Connecting + Send>,
+    connect: Box<dyn FnMut() -> ConnectFuture + Send>,
 ) -> BoxFuture<'static, Result<Channel, transport::Error>> {
     Box::pin(async move { endpoint.connect_with_connector(Connector(connect)).await })
 }
 
-struct Connector(Box<dyn FnMut() -> Connecting + Send>);
+struct Connector(Box<dyn FnMut() -> ConnectFuture + Send>);
 
 impl Service<Uri> for Connector {
     type Response = TokioIo<Box<dyn Duplex>>;

@@ -10,7 +10,7 @@ use lograft_kv::Command;
 use lograft_node::limits::{KIB, LARGEST_COMMAND_BYTES, Limits, MAX_PEER_MESSAGE_BYTES};
 
 use super::settings::Kind;
-use super::{ConfigError, Existing, HttpUrl, Layers, SETTINGS, ServerConfig, render};
+use super::{ConfigError, HttpUrl, Layers, SETTINGS, ServerConfig, StoredIdentity, render};
 
 const FILE: &str = "lograft.toml";
 
@@ -139,7 +139,7 @@ fn keeps_its_promises(config: &ServerConfig) {
     match config.found(7) {
         Ok(founded) => {
             assert!(founded.members.iter().any(|member| member.id == founded.identity.node));
-            let existing = Existing {
+            let existing = StoredIdentity {
                 identity: founded.identity,
                 name: &config.name,
                 restored_from: None,

@@ -18,7 +18,7 @@ use super::server::ServerConfig;
 
 /// What a new data directory is stamped with.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Founded {
+pub struct NewIdentity {
     /// The cluster and this node.
     pub identity: Identity,
     /// The first members, by name; this node is one of them.
@@ -27,7 +27,7 @@ pub struct Founded {
 
 /// What a data directory says about itself.
 #[derive(Clone, Copy, Debug)]
-pub struct Existing<'a> {
+pub struct StoredIdentity<'a> {
     /// The cluster and the node.
     pub identity: Identity,
     /// The node's name.
@@ -46,7 +46,7 @@ impl ServerConfig {
     ///
     /// # Errors
     /// If the members' names contradict each other.
-    pub fn found(&self, random: u64) -> Result<Founded, ConfigError> {
+    pub fn found(&self, random: u64) -> Result<NewIdentity, ConfigError> {
         self.founded(self.agreed_id(None).unwrap_or_else(|| ClusterId::new(random.max(1))))
     }
 
@@ -68,7 +68,7 @@ impl ServerConfig {
     ///
     /// # Errors
     /// If the members' names contradict each other.
-    pub fn restored(&self, backup: SnapshotId, random: u64) -> Result<Founded, ConfigError> {
+    pub fn restored(&self, backup: SnapshotId, random: u64) -> Result<NewIdentity, ConfigError> {
         self.founded(self.agreed_id(Some(backup)).unwrap_or_else(|| ClusterId::new(random.max(1))))
     }
 
@@ -78,7 +78,7 @@ impl ServerConfig {
         initial.map(|initial| self.cluster_id(initial, backup))
     }
 
-    fn founded(&self, cluster: ClusterId) -> Result<Founded, ConfigError> {
+    fn founded(&self, cluster: ClusterId) -> Result<NewIdentity, ConfigError> {
         let member = |name: &str, url: String| Member {
             id: node_id(cluster, name),
             name: name.to_owned(),
@@ -96,7 +96,7 @@ impl ServerConfig {
                 "two members' names have the same hash: use another --initial-cluster-token".to_owned(),
             ));
         }
-        Ok(Founded { identity: Identity { cluster, node: node_id(cluster, &self.name) }, members })
+        Ok(NewIdentity { identity: Identity { cluster, node: node_id(cluster, &self.name) }, members })
     }
 
     /// Compares the configuration with what the data directory says about itself. Returns warnings about `initial-*`
@@ -105,7 +105,7 @@ impl ServerConfig {
     ///
     /// # Errors
     /// If the directory belongs to another node.
-    pub fn reconcile(&self, existing: &Existing<'_>) -> Result<Vec<String>, ConfigError> {
+    pub fn reconcile(&self, existing: &StoredIdentity<'_>) -> Result<Vec<String>, ConfigError> {
         let dir = self.data_dir.display();
         let Identity { cluster, node } = existing.identity;
         if existing.name != self.name {

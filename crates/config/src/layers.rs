@@ -44,7 +44,7 @@ impl fmt::Display for Origin {
 
 /// A value that is set.
 #[derive(Clone, Debug)]
-pub(super) struct Given {
+pub(super) struct SettingValue {
     pub(super) text: String,
     pub(super) origin: Origin,
 }
@@ -52,7 +52,7 @@ pub(super) struct Given {
 /// All settings, merged.
 #[derive(Clone, Debug)]
 pub struct Layers {
-    given: BTreeMap<&'static str, Given>,
+    given: BTreeMap<&'static str, SettingValue>,
 }
 
 impl Layers {
@@ -100,14 +100,14 @@ impl Layers {
                 given.insert(setting.name, found);
             }
             if let Some((_, text)) = flags.iter().find(|(name, _)| name == setting.name) {
-                given.insert(setting.name, Given { text: text.clone(), origin: Origin::Flag });
+                given.insert(setting.name, SettingValue { text: text.clone(), origin: Origin::Flag });
             }
         }
         Ok(Self { given })
     }
 
     /// The value that is set, if there is one.
-    pub(super) fn given(&self, name: &str) -> Option<&Given> {
+    pub(super) fn given(&self, name: &str) -> Option<&SettingValue> {
         self.given.get(name)
     }
 
@@ -168,18 +168,18 @@ fn setting(name: &str) -> Option<&'static Setting> {
 fn from_env(
     setting: &'static str,
     env: &dyn Fn(&str) -> Option<OsString>,
-) -> Result<Option<Given>, ConfigError> {
+) -> Result<Option<SettingValue>, ConfigError> {
     let variable = env_name(setting);
     // Compose files and shells set a variable to nothing when there is no value for it.
     let Some(value) = env(&variable).filter(|value| !value.is_empty()) else { return Ok(None) };
     let origin = Origin::Env(variable);
     match value.into_string() {
-        Ok(text) => Ok(Some(Given { text, origin })),
+        Ok(text) => Ok(Some(SettingValue { text, origin })),
         Err(_) => Err(ConfigError::Invalid { setting, origin, message: "the value is not UTF-8".to_owned() }),
     }
 }
 
-fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, Given>, ConfigError> {
+fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, SettingValue>, ConfigError> {
     let error = |span: Option<Range<usize>>, message: String| ConfigError::File {
         path: path.to_owned(),
         line: span.map_or(1, |span| line_of(text, span.start)),
@@ -202,7 +202,10 @@ fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, Given>, C
             );
             error(Some(value.span()), message)
         })?;
-        given.insert(setting.name, Given { text, origin: Origin::File { path: path.to_owned(), line } });
+        given.insert(
+            setting.name,
+            SettingValue { text, origin: Origin::File { path: path.to_owned(), line } },
+        );
     }
     Ok(given)
 }

@@ -38,7 +38,7 @@ mod tests;
 
 pub use cluster::{advertised, check_name};
 pub use error::ConfigError;
-pub use identity::{Existing, Founded};
+pub use identity::{NewIdentity, StoredIdentity};
 pub use layers::{Layers, Origin};
 pub use lograft_client::{HttpUrl, parse_duration};
 pub use render::render;

@@ -430,7 +430,7 @@ fn two_lives_of_a_cluster_that_began_with_one_node_have_different_ids() {
         let [one, other] = [1, 2].map(|random| alone.found(random).unwrap().identity);
         assert_ne!(one.cluster, other.cluster);
         let existing =
-            Existing { identity: one, name: "n1", restored_from: None, is_first: true, members: &[] };
+            StoredIdentity { identity: one, name: "n1", restored_from: None, is_first: true, members: &[] };
         assert!(alone.reconcile(&existing).unwrap().is_empty(), "the same command starts it again");
     }
 }
@@ -456,7 +456,7 @@ fn a_new_directory_asks_the_others_and_may_found_unless_the_cluster_exists() {
 #[test]
 fn what_is_ignored_because_the_directory_has_an_identity_is_said() {
     let identity = three("n1").found(1).unwrap().identity;
-    let existing = Existing { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
+    let existing = StoredIdentity { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
     let token = config(&[("name", "n1"), ("initial-cluster-token", "other")]).unwrap();
     let said = token.reconcile(&existing).unwrap();
     assert_eq!(said.len(), 1);
@@ -468,7 +468,7 @@ fn what_is_ignored_because_the_directory_has_an_identity_is_said() {
     // The members may have moved since.
     let members = three("n1").found(1).unwrap().members;
     let elsewhere = config(&[("name", "n1"), ("initial-cluster", &THREE.replace(":2380", ":9"))]).unwrap();
-    assert!(elsewhere.reconcile(&Existing { members: &members, ..existing }).unwrap().is_empty());
+    assert!(elsewhere.reconcile(&StoredIdentity { members: &members, ..existing }).unwrap().is_empty());
     let state = config(&[("name", "n1"), ("initial-cluster-state", "existing")]).unwrap();
     assert_eq!(state.reconcile(&existing).unwrap().len(), 1);
     // A new address is not ignored: the member moves there.
@@ -477,14 +477,14 @@ fn what_is_ignored_because_the_directory_has_an_identity_is_said() {
     assert_eq!(moved.given_peer_url().map(ToString::to_string).as_deref(), Some("http://10.0.0.9:1"));
     assert_eq!(three("n1").given_peer_url(), None);
     // A node that has joined may keep the settings that told it whom to ask.
-    let joined = Existing { is_first: false, ..existing };
+    let joined = StoredIdentity { is_first: false, ..existing };
     assert!(token.reconcile(&joined).unwrap().is_empty() && state.reconcile(&joined).unwrap().is_empty());
 }
 
 #[test]
 fn pitfall_35_a_directory_of_another_node_is_refused_and_another_cluster_is_said() {
     let identity = three("n1").found(1).unwrap().identity;
-    let existing = Existing { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
+    let existing = StoredIdentity { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
     let line = three("n2").reconcile(&existing).unwrap_err().to_string();
     assert_says(&line, &["belongs to node n1", "--data-dir"]);
     let other = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-token", "other")];
@@ -495,7 +495,7 @@ fn pitfall_35_a_directory_of_another_node_is_refused_and_another_cluster_is_said
     );
     let alien = Identity { node: NodeId::new(7), ..identity };
     let line = three("n1")
-        .reconcile(&Existing {
+        .reconcile(&StoredIdentity {
             identity: alien,
             name: "n1",
             restored_from: None,

@@ -385,14 +385,14 @@ mod stored_tokens {
 
     #[derive(Serialize, Deserialize)]
     #[serde(untagged)]
-    enum Stored {
+    enum RawToken {
         Plain(String),
-        Dated(Dated),
+        Dated(DatedToken),
     }
 
     #[derive(Serialize, Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Dated {
+    struct DatedToken {
         sha256: String,
         created_s: u64,
         expires_s: u64,
@@ -403,17 +403,21 @@ mod stored_tokens {
         serializer: S,
     ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(tokens.iter().map(|(sha256, token)| match (sha256.clone(), *token) {
-            (sha256, Token { created_s: 0, expires_s: 0 }) => Stored::Plain(sha256),
-            (sha256, Token { created_s, expires_s }) => Stored::Dated(Dated { sha256, created_s, expires_s }),
+            (sha256, Token { created_s: 0, expires_s: 0 }) => RawToken::Plain(sha256),
+            (sha256, Token { created_s, expires_s }) => {
+                RawToken::Dated(DatedToken { sha256, created_s, expires_s })
+            }
         }))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<BTreeMap<String, Token>, D::Error> {
-        let stored = Vec::<Stored>::deserialize(deserializer)?.into_iter().map(|stored| match stored {
-            Stored::Plain(sha256) => (sha256, Token::default()),
-            Stored::Dated(Dated { sha256, created_s, expires_s }) => (sha256, Token { created_s, expires_s }),
+        let stored = Vec::<RawToken>::deserialize(deserializer)?.into_iter().map(|stored| match stored {
+            RawToken::Plain(sha256) => (sha256, Token::default()),
+            RawToken::Dated(DatedToken { sha256, created_s, expires_s }) => {
+                (sha256, Token { created_s, expires_s })
+            }
         });
         Ok(stored.collect())
     }

@@ -28,12 +28,12 @@ pub enum Effect {
     /// A value was stored.
     Set {
         /// The key's previous value.
-        prev: Option<Versioned>,
+        prev: Option<VersionedValue>,
     },
     /// The key was deleted, or did not exist.
     Deleted {
         /// The key's previous value.
-        prev: Option<Versioned>,
+        prev: Option<VersionedValue>,
     },
     /// The condition did not hold: nothing changed.
     ConditionFailed {
@@ -132,7 +132,7 @@ impl Effect {
     pub fn without_unasked(self) -> Self {
         match self {
             Self::Set { .. } => Self::Set { prev: None },
-            Self::Deleted { prev } => Self::Deleted { prev: prev.map(|_| Versioned::default()) },
+            Self::Deleted { prev } => Self::Deleted { prev: prev.map(|_| VersionedValue::default()) },
             effect => effect,
         }
     }
@@ -201,7 +201,7 @@ pub enum OpEffect {
 /// A value and its history, in etcd's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub struct Versioned {
+pub struct VersionedValue {
     /// The value.
     #[serde(rename = "value64", with = "base64_bytes")]
     pub value: Bytes,
@@ -215,7 +215,7 @@ pub struct Versioned {
     pub lease: LeaseId,
 }
 
-impl Versioned {
+impl VersionedValue {
     /// This as what a key holds.
     pub fn of(self, key: &Bytes) -> KeyValue {
         KeyValue { key: key.clone(), stored: self }
@@ -230,7 +230,7 @@ pub struct KeyValue {
     #[serde(rename = "key64", with = "base64_bytes")]
     pub key: Bytes,
     /// The value and its history.
-    pub stored: Versioned,
+    pub stored: VersionedValue,
 }
 
 impl KeyValue {

@@ -6,8 +6,8 @@ use lograft_types::{LogIndex, Revision, level};
 
 use super::store::model::Model;
 use super::{
-    ApplyError, ChangeBatch, Command, CommandError, KeyRange, LineError, Position, Reading, Store,
-    StoreBlock, Versioned, Watcher, Window,
+    ApplyError, ChangeBatch, Command, CommandError, KeyRange, LineError, Position, Store, StoreBlock,
+    VersionedValue, Watcher, Window, WindowRead,
 };
 
 /// Applies payloads, one per line. A line that does not begin with a brace is a command in shorthand: `key=value`
@@ -70,7 +70,7 @@ pub fn command(bytes: &[u8]) -> &'static str {
 struct Watch {
     window: Window,
     watcher: Watcher,
-    copy: BTreeMap<bytes::Bytes, Versioned>,
+    copy: BTreeMap<bytes::Bytes, VersionedValue>,
 }
 
 impl Watch {
@@ -86,10 +86,10 @@ impl Watch {
     /// Hears the next news. Returns whether there was any.
     fn listen(&mut self, store: &Store) -> bool {
         let news = match self.watcher.read(&self.window, 20) {
-            Reading::ChangeBatch(news) => Some(news),
-            Reading::Nothing | Reading::Early(_) => None,
-            Reading::Behind => self.watcher.catch_up(store, 20),
-            Reading::Unfinished => return true,
+            WindowRead::ChangeBatch(news) => Some(news),
+            WindowRead::Nothing | WindowRead::Early(_) => None,
+            WindowRead::Behind => self.watcher.catch_up(store, 20),
+            WindowRead::Unfinished => return true,
         };
         let Some(ChangeBatch { changes, starts_over, .. }) = news else { return false };
         if starts_over {

@@ -12,7 +12,7 @@ use lograft_types::{LeaseId, Revision, level};
 
 use crate::lease::Lease;
 use crate::line::lease_line_bytes;
-use crate::ordered_map::{Measured, OrderedMap};
+use crate::ordered_map::{MapValue, OrderedMap};
 use crate::state_hash::lease_hash;
 
 /// The most keys that can be attached to a lease; one transaction may attach a few more. The same on every node, for
@@ -29,7 +29,7 @@ pub const MAX_LEASE_KEYS: usize = 100_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// Under the id in big-endian bytes.
-    by_id: OrderedMap<Held>,
+    by_id: OrderedMap<LeaseRecord>,
     /// The attached keys, each under its lease's id in big-endian bytes and the key.
     attached: OrderedMap<()>,
     /// How many leases each owner has; nobody has none here.
@@ -41,18 +41,18 @@ pub(crate) struct Leases {
 }
 
 #[derive(Clone, Debug)]
-struct Held {
+struct LeaseRecord {
     lease: Lease,
     keys: usize,
 }
 
-impl Measured for Held {
+impl MapValue for LeaseRecord {
     fn revised_at(&self) -> Revision {
         Revision::new(0)
     }
 }
 
-impl Measured for () {
+impl MapValue for () {
     fn revised_at(&self) -> Revision {
         Revision::new(0)
     }
@@ -131,7 +131,7 @@ impl Leases {
         self.labelled += usize::from(lease.label.is_some());
         self.hash_sum = self.hash_sum.wrapping_add(lease_hash(id, &lease));
         self.size_bytes += lease_line_bytes(id, &lease);
-        self.by_id.insert(&id.get().to_be_bytes(), Held { lease, keys });
+        self.by_id.insert(&id.get().to_be_bytes(), LeaseRecord { lease, keys });
     }
 
     /// Removes a lease to which no key is attached.
@@ -142,7 +142,7 @@ impl Leases {
 
     /// Returns how many keys are attached to it.
     fn forget(&mut self, id: LeaseId) -> usize {
-        let Some(Held { lease, keys }) = self.by_id.remove(&id.get().to_be_bytes()) else { return 0 };
+        let Some(LeaseRecord { lease, keys }) = self.by_id.remove(&id.get().to_be_bytes()) else { return 0 };
         if let Entry::Occupied(mut leases) = Arc::make_mut(&mut self.owners).entry(lease.owner) {
             *leases.get_mut() -= 1;
             if *leases.get() == 0 {
@@ -172,9 +172,9 @@ impl Leases {
 
     fn count(&mut self, id: LeaseId, change: impl Fn(usize) -> usize) {
         let id = id.get().to_be_bytes();
-        let Held { lease, keys } =
+        let LeaseRecord { lease, keys } =
             self.by_id.get(&id).expect("keys are attached to leases that exist").clone();
-        self.by_id.insert(&id, Held { lease, keys: change(keys) });
+        self.by_id.insert(&id, LeaseRecord { lease, keys: change(keys) });
     }
 }
 

@@ -40,11 +40,11 @@ pub use access::{
 };
 pub use command::{Command, CommandError, Once, Signer};
 pub use deletions::{MAX_DELETIONS, MAX_DELETIONS_BYTES};
-pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use lease::{Attachment, Checkpoint, Label, Lease};
 pub use leases::MAX_LEASE_KEYS;
 pub use line::parse::LineError;
-pub use ordered_map::{Measured, OrderedMap, Range, Unsorted, Usage};
+pub use ordered_map::{MapValue, OrderError, OrderedMap, Range, Usage};
 pub use position::Position;
 pub use requests::{MAX_REQUESTS, MAX_REQUESTS_BYTES, RequestMark};
 pub use selection::{KeyRange, Revisions, Selection, Sort};
@@ -52,7 +52,7 @@ pub use store::Store;
 pub use store::apply::ApplyError;
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
 pub use txn::{
-    ChangedTwice, Compare, Compared, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
+    ChangedTwice, Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };
-pub use watcher::{ChangeBatch, Reading, Watcher};
+pub use watcher::{ChangeBatch, Watcher, WindowRead};
 pub use window::{Change, Window};

@@ -6,7 +6,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Access;
-use crate::effect::{Effect, Versioned};
+use crate::effect::{Effect, VersionedValue};
 use crate::json::Field;
 use crate::lease::Lease;
 use crate::ordered_map::Key;
@@ -31,10 +31,10 @@ pub(crate) enum Line<K, V, R, A> {
 }
 
 /// A line as it was read.
-pub(crate) type OwnedLine = Line<Key, Versioned, RequestRecord, Access>;
+pub(crate) type OwnedLine = Line<Key, VersionedValue, RequestRecord, Access>;
 
 /// A line of a store.
-pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a Versioned, &'a RequestRecord, &'a Access>;
+pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a VersionedValue, &'a RequestRecord, &'a Access>;
 
 /// No request was forgotten yet.
 pub(crate) const NEVER: Revision = Revision::new(0);
@@ -198,7 +198,7 @@ impl<'a> BorrowedLine<'a> {
 }
 
 /// The length of a key's line in bytes, with its newline.
-pub(crate) fn line_bytes(key: &[u8], versioned: &Versioned) -> u64 {
+pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
     let names = r#"{,,"create_revision":,"mod_revision":,"version":}"#.len() + "\n".len();
     let fields = Field::new("key", key).encoded_len() + Field::new("value", &versioned.value).encoded_len();
     let numbers = [versioned.create_revision.get(), versioned.mod_revision.get(), versioned.version];

@@ -40,7 +40,7 @@ const MAX_SLOTS: usize = 16;
 const MIN_SLOTS: usize = MAX_SLOTS / 4;
 
 /// A value that knows when it was last changed, and how large it is.
-pub trait Measured {
+pub trait MapValue {
     /// The revision of the last change.
     fn revised_at(&self) -> Revision;
 
@@ -50,7 +50,7 @@ pub trait Measured {
     }
 }
 
-impl<T: Measured + ?Sized> Measured for Arc<T> {
+impl<T: MapValue + ?Sized> MapValue for Arc<T> {
     fn revised_at(&self) -> Revision {
         (**self).revised_at()
     }
@@ -60,7 +60,7 @@ impl<T: Measured + ?Sized> Measured for Arc<T> {
     }
 }
 
-impl Measured for Revision {
+impl MapValue for Revision {
     fn revised_at(&self) -> Revision {
         *self
     }
@@ -115,7 +115,7 @@ pub struct OrderedMap<V> {
 /// The keys of the pairs do not rise strictly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a key is not above the one before it")]
-pub struct Unsorted;
+pub struct OrderError;
 
 #[derive(Clone, Debug)]
 enum Node<V> {
@@ -223,7 +223,7 @@ impl<V> OrderedMap<V> {
     }
 }
 
-impl<V: Measured> OrderedMap<V> {
+impl<V: MapValue> OrderedMap<V> {
     /// What there is from a key on, up to but not including `end`; `None`: to the last key. O(log n).
     pub fn usage(&self, start: &[u8], end: Option<&[u8]>) -> Usage {
         if end.is_some_and(|end| end <= start) {
@@ -253,13 +253,13 @@ impl<V: Measured> OrderedMap<V> {
     ///
     /// # Errors
     /// If a key is not above the one before it.
-    pub fn from_sorted(pairs: impl IntoIterator<Item = (Arc<[u8]>, V)>) -> Result<Self, Unsorted> {
+    pub fn from_sorted(pairs: impl IntoIterator<Item = (Arc<[u8]>, V)>) -> Result<Self, OrderError> {
         let mut leaves = Level::default();
         let mut len = 0;
         for pair in pairs {
             let before = leaves.open.last().or_else(|| leaves.full.last()?.last());
             if before.is_some_and(|(key, _)| *key >= pair.0) {
-                return Err(Unsorted);
+                return Err(OrderError);
             }
             leaves.push(pair);
             len += 1;
@@ -300,7 +300,7 @@ impl<T> Level<T> {
     }
 
     /// The nodes, with a lower bound for each: `first` for the first one.
-    fn nodes<V: Measured>(mut self, first: Key, node: fn(Vec<(Key, T)>) -> Node<V>) -> Vec<Child<V>> {
+    fn nodes<V: MapValue>(mut self, first: Key, node: fn(Vec<(Key, T)>) -> Node<V>) -> Vec<Child<V>> {
         if let Some(before) = self.full.last_mut()
             && self.open.len() < MIN_SLOTS
         {
@@ -319,7 +319,7 @@ impl<T> Level<T> {
     }
 }
 
-impl<V: Clone + Measured> OrderedMap<V> {
+impl<V: Clone + MapValue> OrderedMap<V> {
     /// Stores a value and returns the key's previous value. Copies the key's bytes only if the key is new.
     pub fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
         let (old, sibling) = insert(&mut self.root, key, value);
@@ -357,7 +357,7 @@ impl<V> Node<V> {
     }
 }
 
-impl<V: Measured> Node<V> {
+impl<V: MapValue> Node<V> {
     /// No value in it is newer.
     fn newest(&self) -> Revision {
         let newest = match self {
@@ -378,7 +378,7 @@ impl<V: Measured> Node<V> {
     }
 }
 
-impl<V: Measured> Branch<V> {
+impl<V: MapValue> Branch<V> {
     fn new(node: Node<V>) -> Self {
         Self::of(Arc::new(node))
     }
@@ -416,7 +416,7 @@ fn child_index<V>(children: &[Child<V>], key: &[u8]) -> usize {
 }
 
 /// Inserts below a node. Returns the key's previous value, and the node's new right sibling if it had to be split.
-fn insert<V: Clone + Measured>(
+fn insert<V: Clone + MapValue>(
     node: &mut Arc<Node<V>>,
     key: &[u8],
     value: V,
@@ -447,7 +447,7 @@ fn insert<V: Clone + Measured>(
 }
 
 /// Removes a key that is below the node.
-fn remove<V: Clone + Measured>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
+fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
     match Arc::make_mut(node) {
         Node::Leaf(pairs) => {
             let at = find(pairs, key).expect("the key was found before");
@@ -467,7 +467,7 @@ fn remove<V: Clone + Measured>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
 }
 
 /// Splits off the upper half if there are too many slots.
-fn split<V: Measured, T>(slots: &mut Vec<(Key, T)>, node: fn(Vec<(Key, T)>) -> Node<V>) -> Option<Child<V>> {
+fn split<V: MapValue, T>(slots: &mut Vec<(Key, T)>, node: fn(Vec<(Key, T)>) -> Node<V>) -> Option<Child<V>> {
     if slots.len() <= MAX_SLOTS {
         return None;
     }
@@ -479,7 +479,7 @@ fn split<V: Measured, T>(slots: &mut Vec<(Key, T)>, node: fn(Vec<(Key, T)>) -> N
 }
 
 /// Joins the child at `left` with the next one; splits them evenly if they do not fit into one node.
-fn join<V: Clone + Measured>(children: &mut Vec<Child<V>>, left: usize) {
+fn join<V: Clone + MapValue>(children: &mut Vec<Child<V>>, left: usize) {
     let (_, right) = children.remove(left + 1);
     let branch = &mut children[left].1;
     let sibling = match (Arc::make_mut(&mut branch.node), Arc::unwrap_or_clone(right.node)) {

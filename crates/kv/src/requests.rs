@@ -26,7 +26,7 @@ use crate::command::{Command, Once, Signer};
 use crate::effect::{Effect, Outcome};
 use crate::json::end_of_once;
 use crate::line::{ANYBODY, BorrowedLine, Line, NEVER, RequestRecord};
-use crate::ordered_map::{Measured, OrderedMap};
+use crate::ordered_map::{MapValue, OrderedMap};
 
 /// How many requests a store remembers. The same on every node, for ever: nodes that disagreed would diverge.
 ///
@@ -119,7 +119,7 @@ impl Clone for ById {
 /// See [`ById`].
 type IdHash = (u64, u64);
 
-impl Measured for [RequestRecord] {
+impl MapValue for [RequestRecord] {
     fn revised_at(&self) -> Revision {
         Revision::new(0)
     }

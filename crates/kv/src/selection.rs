@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use lograft_types::Revision;
 
-use crate::effect::{KeyValue, Page, Versioned};
+use crate::effect::{KeyValue, Page, VersionedValue};
 
 /// The keys from `start` on, up to but not including `end`. The default has all keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -139,12 +139,12 @@ impl Selection {
         [self.created, self.modified].iter().any(|revisions| *revisions != Revisions::default())
     }
 
-    pub(crate) fn has(&self, stored: &Versioned) -> bool {
+    pub(crate) fn has(&self, stored: &VersionedValue) -> bool {
         self.created.contains(stored.create_revision) && self.modified.contains(stored.mod_revision)
     }
 
     /// The first of these keys, as many as fit into a page.
-    pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a Versioned)>) -> Page {
+    pub(crate) fn page<'a>(&self, found: impl Iterator<Item = (&'a [u8], &'a VersionedValue)>) -> Page {
         let mut page = Page::default();
         let mut page_bytes = 0_usize;
         for (key, stored) in found {

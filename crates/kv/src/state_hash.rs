@@ -24,11 +24,11 @@
 use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
-use crate::effect::Versioned;
+use crate::effect::VersionedValue;
 use crate::lease::Lease;
 
 /// The hash of one pair.
-pub(crate) fn pair_hash(key: &[u8], stored: &Versioned) -> u128 {
+pub(crate) fn pair_hash(key: &[u8], stored: &VersionedValue) -> u128 {
     let mut bytes = [0; 64];
     bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
     bytes[16..32].copy_from_slice(&XxHash3_128::oneshot(&stored.value).to_le_bytes());

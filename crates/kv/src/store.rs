@@ -22,12 +22,12 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
 use crate::deletions::Deletions;
-use crate::effect::Versioned;
+use crate::effect::VersionedValue;
 use crate::guard::Guard;
 use crate::lease::Lease;
 use crate::leases::Leases;
 use crate::line::line_bytes;
-use crate::ordered_map::{Key, Measured, OrderedMap};
+use crate::ordered_map::{Key, MapValue, OrderedMap};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::{pair_hash, state_hash};
@@ -46,7 +46,7 @@ use crate::window::Change;
 /// - A key is attached to a lease that exists, or to none.
 #[derive(Clone, Debug)]
 pub struct Store {
-    map: OrderedMap<Arc<Stored>>,
+    map: OrderedMap<Arc<StoredValue>>,
     deletions: Deletions,
     leases: Leases,
     requests: Requests,
@@ -64,24 +64,24 @@ pub struct Store {
 }
 
 /// A key of the map and its value.
-pub(crate) type Pair = (Key, Arc<Stored>);
+pub(crate) type Pair = (Key, Arc<StoredValue>);
 
 /// A value of the map. The hash and the length of the pair's line are kept so that replacing a value need not read
 /// the old one again.
 #[derive(Clone, Debug)]
-pub(crate) struct Stored {
-    versioned: Versioned,
+pub(crate) struct StoredValue {
+    versioned: VersionedValue,
     line_bytes: u64,
     hash: u128,
 }
 
-impl Measured for Versioned {
+impl MapValue for VersionedValue {
     fn revised_at(&self) -> Revision {
         self.mod_revision
     }
 }
 
-impl Measured for Stored {
+impl MapValue for StoredValue {
     fn revised_at(&self) -> Revision {
         self.versioned.mod_revision
     }
@@ -91,27 +91,28 @@ impl Measured for Stored {
     }
 }
 
-impl Stored {
-    pub(crate) fn new(key: &[u8], versioned: Versioned) -> Self {
+impl StoredValue {
+    pub(crate) fn new(key: &[u8], versioned: VersionedValue) -> Self {
         let line_bytes = line_bytes(key, &versioned);
         Self::with_line(key, versioned, line_bytes)
     }
 
     /// Like [`Self::new`], for a pair that keeps its value: a long one is not measured again.
-    fn keeping_value(&self, key: &[u8], versioned: Versioned) -> Self {
-        let without_value =
-            |versioned: &Versioned| line_bytes(key, &Versioned { value: Bytes::new(), ..versioned.clone() });
+    fn keeping_value(&self, key: &[u8], versioned: VersionedValue) -> Self {
+        let without_value = |versioned: &VersionedValue| {
+            line_bytes(key, &VersionedValue { value: Bytes::new(), ..versioned.clone() })
+        };
         let of_value = self.line_bytes - without_value(&self.versioned);
         let line_bytes = of_value + without_value(&versioned);
         Self::with_line(key, versioned, line_bytes)
     }
 
     /// Like [`Self::new`], for a caller that knows the length of the pair's line.
-    pub(crate) fn with_line(key: &[u8], versioned: Versioned, line_bytes: u64) -> Self {
+    pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
         Self { hash: pair_hash(key, &versioned), line_bytes, versioned }
     }
 
-    pub(crate) const fn versioned(&self) -> &Versioned {
+    pub(crate) const fn versioned(&self) -> &VersionedValue {
         &self.versioned
     }
 
@@ -229,7 +230,7 @@ impl Store {
     }
 
     /// The value of a key, with its history.
-    pub fn get(&self, key: &[u8]) -> Option<&Versioned> {
+    pub fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
         self.map.get(key).map(|stored| &stored.versioned)
     }
 

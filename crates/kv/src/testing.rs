@@ -5,8 +5,8 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use proptest::prelude::*;
 
 use crate::{
-    AccessChange, Attachment, Checkpoint, Command, Compare, Compared, KeyRange, KeyRight, Label, Once, Op,
-    Operand, Ordering, Resources, Revisions, Role, Selection, Signer, Sort, Txn,
+    AccessChange, Attachment, Checkpoint, Command, Compare, CompareTarget, KeyRange, KeyRight, Label, Once,
+    Op, Operand, Ordering, Resources, Revisions, Role, Selection, Signer, Sort, Txn,
 };
 
 fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
@@ -57,7 +57,8 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
     ];
     let result =
         prop::sample::select(vec![Ordering::Equal, Ordering::NotEqual, Ordering::Greater, Ordering::Less]);
-    let keys = prop_oneof![key.clone().prop_map(Compared::Key), key.clone().prop_map(Compared::Prefix)];
+    let keys =
+        prop_oneof![key.clone().prop_map(CompareTarget::Key), key.clone().prop_map(CompareTarget::Prefix)];
     let compare =
         (keys, result, operand).prop_map(|(keys, result, operand)| Compare { keys, result, operand });
     let compare = prop::collection::vec(compare, 0..3).boxed();

@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 
-use crate::effect::{KeyValue, OpEffect, TxnEffect, Versioned};
+use crate::effect::{KeyValue, OpEffect, TxnEffect, VersionedValue};
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Selection};
 
@@ -82,7 +82,7 @@ pub enum Op {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
     /// Which keys.
-    pub keys: Compared,
+    pub keys: CompareTarget,
     /// How what is stored must relate to the operand.
     pub result: Ordering,
     /// What it is compared with.
@@ -91,7 +91,7 @@ pub struct Compare {
 
 /// The keys of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Compared {
+pub enum CompareTarget {
     /// One key. If it does not exist, its numbers are 0, and no comparison of its value holds.
     Key(Bytes),
     /// Every key that begins with this. If there is none, as for a key that does not exist.
@@ -167,7 +167,7 @@ impl Txn {
 
     /// Whether it looks at no other keys than those that it names.
     pub fn names_its_keys(&self) -> bool {
-        self.compare.iter().all(|compare| matches!(compare.keys, Compared::Key(_)))
+        self.compare.iter().all(|compare| matches!(compare.keys, CompareTarget::Key(_)))
             && self.operations().all(|operation| match operation {
                 Op::DeleteRange { .. } | Op::List(_) => false,
                 Op::Txn(txn) => txn.names_its_keys(),
@@ -290,7 +290,7 @@ impl TxnEffect {
 
 impl Compare {
     pub(crate) fn size_bytes(&self) -> usize {
-        let (Compared::Key(key) | Compared::Prefix(key)) = &self.keys;
+        let (CompareTarget::Key(key) | CompareTarget::Prefix(key)) = &self.keys;
         let value = match &self.operand {
             Operand::Value(value) => value.len(),
             Operand::Version(_)
@@ -301,7 +301,7 @@ impl Compare {
         key.len() + value
     }
 
-    pub(crate) fn holds_for(&self, stored: Option<&Versioned>) -> bool {
+    pub(crate) fn holds_for(&self, stored: Option<&VersionedValue>) -> bool {
         let zero = Revision::new(0);
         let found = match &self.operand {
             Operand::Value(value) => {

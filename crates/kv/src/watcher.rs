@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_types::{Revision, mark};
 
-use crate::effect::Versioned;
+use crate::effect::VersionedValue;
 use crate::position::Position;
 use crate::selection::KeyRange;
 use crate::store::Store;
@@ -60,7 +60,7 @@ pub struct ChangeBatch {
 
 /// The result of a look into the window.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reading {
+pub enum WindowRead {
     /// There is news.
     ChangeBatch(ChangeBatch),
     /// The watcher knows everything.
@@ -110,14 +110,14 @@ impl Watcher {
     }
 
     /// The next changes in the window: about `max_bytes` of them, but those of one revision together.
-    pub fn read(&mut self, window: &Window, max_bytes: usize) -> Reading {
+    pub fn read(&mut self, window: &Window, max_bytes: usize) -> WindowRead {
         let position = self.position();
         let known = position.complete;
         if !position.is_whole() && position.newest > window.present() {
-            return Reading::Early(position.newest);
+            return WindowRead::Early(position.newest);
         }
         if !position.is_whole() || known < window.start() {
-            return Reading::Behind;
+            return WindowRead::Behind;
         }
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
         let (mut told, mut revisions) = (known, 0);
@@ -136,7 +136,7 @@ impl Watcher {
         self.know(if is_all { told.max(window.present()) } else { told });
         if !changes.is_empty() {
             let position = self.position();
-            return Reading::ChangeBatch(ChangeBatch {
+            return WindowRead::ChangeBatch(ChangeBatch {
                 changes,
                 is_difference: false,
                 starts_over: false,
@@ -144,9 +144,9 @@ impl Watcher {
             });
         }
         match is_all {
-            true => Reading::Nothing,
-            false if revisions == MAX_REVISIONS => Reading::Unfinished,
-            false => Reading::Behind,
+            true => WindowRead::Nothing,
+            false if revisions == MAX_REVISIONS => WindowRead::Unfinished,
+            false => WindowRead::Behind,
         }
     }
 
@@ -204,7 +204,7 @@ impl Watcher {
 
 /// The keys of a range that differ from what somebody knows, in order.
 fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
-    let change = |key: &[u8], revision, stored: Option<&Versioned>| Change {
+    let change = |key: &[u8], revision, stored: Option<&VersionedValue>| Change {
         revision,
         key: Bytes::copy_from_slice(key),
         stored: stored.cloned(),

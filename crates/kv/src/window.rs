@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use lograft_types::Revision;
 
-use crate::effect::Versioned;
+use crate::effect::VersionedValue;
 use crate::selection::KeyRange;
 
 /// The most bytes of changes at one revision that are delivered together. A single change may have more.
@@ -38,9 +38,9 @@ pub struct Change {
     /// The key.
     pub key: Bytes,
     /// What the key holds since then; `None`: it was deleted.
-    pub stored: Option<Versioned>,
+    pub stored: Option<VersionedValue>,
     /// What it held before, if that is known.
-    pub prev: Option<Versioned>,
+    pub prev: Option<VersionedValue>,
     /// The change as it is sent: made for the first who is told of it, and shared by all others.
     pub encoded: OnceLock<Bytes>,
 }
@@ -48,7 +48,7 @@ pub struct Change {
 impl Change {
     /// The bytes of its key and values.
     pub fn size_bytes(&self) -> usize {
-        let value = |stored: &Option<Versioned>| stored.as_ref().map_or(0, |stored| stored.value.len());
+        let value = |stored: &Option<VersionedValue>| stored.as_ref().map_or(0, |stored| stored.value.len());
         self.key.len() + value(&self.stored) + value(&self.prev)
     }
 
@@ -87,12 +87,12 @@ pub struct Window {
 pub(crate) struct Changes {
     pub(crate) revision: Revision,
     size_bytes: usize,
-    kept: Kept,
+    kept: RevisionChanges,
 }
 
 /// What is known of the changes of one revision, in the order of the keys.
 #[derive(Clone, Debug)]
-enum Kept {
+enum RevisionChanges {
     All {
         changes: Vec<Arc<Change>>,
         /// The bytes of the encoded changes before each one, and of all. Many watches ask for the sum of a part.
@@ -149,7 +149,7 @@ impl Window {
                 encoded_bytes
             }));
         }
-        let kept = Kept::All { changes: together, bytes_before };
+        let kept = RevisionChanges::All { changes: together, bytes_before };
         self.revisions.push_back(Changes { revision: self.present, size_bytes, kept });
         if size_bytes > self.max_bytes / LARGE_SHARE {
             self.large.push_back(self.present);
@@ -194,14 +194,14 @@ impl Window {
     pub(crate) fn within<'a>(&self, changes: &'a Changes, range: &KeyRange) -> Option<&'a [Arc<Change>]> {
         let is_before_end = |key: &Bytes| range.end.as_ref().is_none_or(|end| key < end);
         match &changes.kept {
-            Kept::All { changes, bytes_before } => {
+            RevisionChanges::All { changes, bytes_before } => {
                 let first = changes.partition_point(|change| change.key < range.start);
                 let end = first + changes[first..].partition_point(|change| is_before_end(&change.key));
                 let max_bytes = MAX_TOGETHER_BYTES.min(self.max_bytes / 8);
                 let is_too_much = end - first > 1 && bytes_before[end] - bytes_before[first] > max_bytes;
                 (!is_too_much).then_some(&changes[first..end])
             }
-            Kept::Spans(spans) => {
+            RevisionChanges::Spans(spans) => {
                 let next = spans.get(spans.partition_point(|(_, last)| *last < range.start));
                 next.is_none_or(|(first, _)| !is_before_end(first)).then_some(&[])
             }
@@ -212,7 +212,7 @@ impl Window {
 impl Changes {
     /// Keeps only where something has changed, in about `max_bytes`: what is left is not large any more.
     fn lose_contents(&mut self, max_bytes: usize) {
-        let Kept::All { changes, .. } = &self.kept else { return };
+        let RevisionChanges::All { changes, .. } = &self.kept else { return };
         let longest = changes.iter().map(|change| change.key.len()).max().unwrap_or_default();
         let max_spans = (max_bytes / (size_of::<(Bytes, Bytes)>() + 2 * longest)).clamp(2, MAX_SPANS);
         // Neighbours are told apart where their keys have the least in common.
@@ -232,6 +232,6 @@ impl Changes {
         let size_bytes =
             |(first, last): &(Bytes, Bytes)| size_of::<(Bytes, Bytes)>() + first.len() + last.len();
         self.size_bytes = size_of::<Self>() + spans.iter().map(size_bytes).sum::<usize>();
-        self.kept = Kept::Spans(spans);
+        self.kept = RevisionChanges::Spans(spans);
     }
 }

@@ -102,7 +102,7 @@ pub(crate) struct Applier {
     /// Entries that recovery has read and the state machine has not applied yet.
     replay: VecDeque<Entry>,
     /// Entries that are being read back from the log for the state machine.
-    loading: Option<Loading>,
+    loading: Option<PendingLoad>,
     /// The entry that is being applied on another thread. The node goes on with the state before it.
     long_entry: Option<Entry>,
     /// The installed database file whose map is being loaded. The node has no map meanwhile.
@@ -111,7 +111,7 @@ pub(crate) struct Applier {
 
 /// Entries that are being read back from the log.
 #[derive(Clone, Copy, Debug)]
-struct Loading {
+struct PendingLoad {
     first: LogIndex,
     /// A database file was installed meanwhile.
     is_overtaken: bool,
@@ -211,7 +211,7 @@ impl Applier {
         let first = self.store.applied().next();
         // Only what is durable: past that, the log may still hold entries that were replaced.
         let last = self.commit.min(raft.persisted_index());
-        self.loading = Some(Loading { first, is_overtaken: false });
+        self.loading = Some(PendingLoad { first, is_overtaken: false });
         Load { first, last, max_bytes }
     }
 
@@ -220,7 +220,7 @@ impl Applier {
     /// # Errors
     /// If they are needed, and could not be read.
     pub(crate) fn loaded(&mut self, entries: Result<Vec<Entry>, String>) -> Result<Vec<Entry>, HaltReason> {
-        let Some(Loading { first, is_overtaken }) = self.loading.take() else { return Ok(Vec::new()) };
+        let Some(PendingLoad { first, is_overtaken }) = self.loading.take() else { return Ok(Vec::new()) };
         if is_overtaken {
             mark!(LoadOvertaken);
             return Ok(Vec::new());

@@ -30,14 +30,14 @@ pub(crate) struct LogCredit {
     /// The remaining space is needed for the next database file and for the log itself.
     space_is_short: bool,
     denials: u64,
-    wanted: Option<Wanted>,
+    wanted: Option<CreditRequest>,
     log_size_bytes: u64,
     segment_bytes: u64,
 }
 
 /// A larger credit that the log was asked for.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct CreditRequest {
     bytes: u64,
     /// The denials that were reported before the log was asked.
     denials: u64,
@@ -135,7 +135,7 @@ impl LogCredit {
             Some(wanted) if cost <= wanted.bytes => Admission::Later,
             _ => {
                 mark!(CreditWanted);
-                self.wanted = Some(Wanted { bytes: cost, denials: self.denials, is_new: true });
+                self.wanted = Some(CreditRequest { bytes: cost, denials: self.denials, is_new: true });
                 Admission::Later
             }
         }

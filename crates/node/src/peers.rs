@@ -95,7 +95,7 @@ impl Process {
 
 /// A process that was refused, because it runs with a copy of a member's data directory.
 #[derive(Debug)]
-struct Copied {
+struct DirectoryCopy {
     introduction: Introduction,
     refused_ms: u64,
 }
@@ -103,11 +103,11 @@ struct Copied {
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Peers {
-    introductions: BTreeMap<NodeId, Introduced>,
+    introductions: BTreeMap<NodeId, PeerRecord>,
     /// The processes to which this node has links.
     links: BTreeMap<NodeId, Process>,
     /// The last copy of each node's directory.
-    copies: BTreeMap<NodeId, Copied>,
+    copies: BTreeMap<NodeId, DirectoryCopy>,
 
     /// Counts the handshakes.
     handshakes: u64,
@@ -126,7 +126,7 @@ pub(crate) struct Peers {
 
 /// An introduction, and the number of the handshake that brought it.
 #[derive(Debug)]
-struct Introduced {
+struct PeerRecord {
     introduction: Introduction,
     handshake: u64,
     watermark: DiskWatermark,
@@ -163,7 +163,7 @@ impl Peers {
         let (watermark, last_heard_ms) =
             known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
-        self.introductions.insert(id, Introduced { introduction, handshake, watermark, last_heard_ms });
+        self.introductions.insert(id, PeerRecord { introduction, handshake, watermark, last_heard_ms });
         self.members_changed(memberships);
     }
 
@@ -193,7 +193,7 @@ impl Peers {
     pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {
         let Some((match_index, _)) = raft.progress(envelope.from) else { return };
         let index = match_index.min(commit);
-        if let Some(Introduced { watermark, .. }) = self.introductions.get_mut(&envelope.from)
+        if let Some(PeerRecord { watermark, .. }) = self.introductions.get_mut(&envelope.from)
             && watermark.incarnation == envelope.incarnation
             && index > watermark.acknowledged.index
             && let Ok(term) = raft.term_at(index)
@@ -228,7 +228,7 @@ impl Peers {
     pub(crate) fn remember_copy(&mut self, id: NodeId, introduction: Introduction, now_ms: u64) {
         if introduction.is_fit() {
             self.copies.retain(|_, copy| now_ms < copy.refused_ms + COPY_MS);
-            self.copies.insert(id, Copied { introduction, refused_ms: now_ms });
+            self.copies.insert(id, DirectoryCopy { introduction, refused_ms: now_ms });
         }
     }
 

@@ -65,12 +65,12 @@ pub fn is_out_of_resources(error: &io::Error) -> bool {
 }
 
 /// Holds a lock as long as it lives.
-pub type Lock = Box<dyn Held>;
+pub type Lock = Box<dyn Resource>;
 
 /// Something that is released when it is dropped.
-pub trait Held: Debug + Send + Sync {}
+pub trait Resource: Debug + Send + Sync {}
 
-impl<T: Debug + Send + Sync> Held for T {}
+impl<T: Debug + Send + Sync> Resource for T {}
 
 /// A disk.
 pub trait Os: Clone + Debug + Send + Sync + 'static {

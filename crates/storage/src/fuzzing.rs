@@ -8,8 +8,8 @@ use std::path::Path;
 
 use super::directory::{DirectoryError, parse_meta};
 use super::record::{
-    ALIGNMENT, Decoded, HEADER_BYTES, Record, RecordKind, SegmentStart, decode_hard_state, encode_committed,
-    encode_vote,
+    ALIGNMENT, HEADER_BYTES, Record, RecordKind, RecordRead, SegmentStart, decode_hard_state,
+    encode_committed, encode_vote,
 };
 use super::segment::{HeaderDefect, SegmentHeader, segment_id, segment_path};
 use super::testing::{all, dir, entry, open_after, try_open};
@@ -118,12 +118,12 @@ fn make_whole(bytes: &mut [u8], seed: u32) -> bool {
 /// Checks what must hold for a record. `flip` chooses the bit of it to flip.
 fn judge(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
     let (record, crc) = match Record::decode(bytes, offset, seed) {
-        Decoded::Record { record, crc } => (record, crc),
-        Decoded::UnknownKind { durable, .. } => {
+        RecordRead::Record { record, crc } => (record, crc),
+        RecordRead::UnknownKind { durable, .. } => {
             assert!(durable <= offset, "nothing after a record was durable when it was written");
             return "unknown kind";
         }
-        Decoded::Broken => return "broken",
+        RecordRead::Broken => return "broken",
     };
     assert!(record.durable <= offset, "nothing after a record was durable when it was written");
     let covered = HEADER_BYTES + record.payload.len();
@@ -133,10 +133,10 @@ fn judge(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
     assert_eq!(encoded.len() as u64, record.size_bytes());
     assert!(encoded[covered..].iter().all(|byte| *byte == 0), "records are filled up with zeros");
     let torn = Record::decode(&encoded[..covered - 1], offset, seed);
-    assert_eq!(torn, Decoded::Broken, "a truncated record is not a record");
+    assert_eq!(torn, RecordRead::Broken, "a truncated record is not a record");
     assert_ne!(
         Record::decode(&encoded, offset, !seed),
-        Decoded::Record { record, crc },
+        RecordRead::Record { record, crc },
         "a record of another segment is not valid"
     );
     // Flip one bit that the checksum covers, except in the length, which decides what the checksum covers.
@@ -144,7 +144,7 @@ fn judge(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
     if !(8..12).contains(&(bit / 8)) {
         let mut flipped = encoded.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(Record::decode(&flipped, offset, seed), Decoded::Broken, "a flipped bit is found");
+        assert_eq!(Record::decode(&flipped, offset, seed), RecordRead::Broken, "a flipped bit is found");
     }
     if let Some(hard_state) = decode_hard_state(&record) {
         assert_eq!(encode_vote(hard_state.vote), record.payload);

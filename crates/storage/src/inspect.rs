@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::error::LogError;
-use super::record::{Decoded, RecordKind, SegmentStart, decode_hard_state};
+use super::record::{RecordKind, RecordRead, SegmentStart, decode_hard_state};
 use super::recovery::{self, Image, Repair};
 use super::segment::FIRST_RECORD;
 use lograft_os::Os;
@@ -111,7 +111,7 @@ impl<O: Os> Records<O> {
             }
             let image = self.image.as_ref()?;
             match image.decode(self.offset) {
-                Decoded::Record { record, .. } => {
+                RecordRead::Record { record, .. } => {
                     let hard_state = match record.kind {
                         RecordKind::HardState => decode_hard_state(&record),
                         RecordKind::SegmentStart => {
@@ -138,7 +138,7 @@ impl<O: Os> Records<O> {
                     }
                     return Some(inspected);
                 }
-                Decoded::UnknownKind { .. } | Decoded::Broken => {
+                RecordRead::UnknownKind { .. } | RecordRead::Broken => {
                     // The log goes on in the next segment only after a segment end.
                     self.next_segment = self.last_segment + 1;
                     self.image = None;

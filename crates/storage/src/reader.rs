@@ -19,7 +19,7 @@ use std::sync::{Arc, PoisonError};
 use bytes::Bytes;
 
 use super::error::ReadError;
-use super::record::{Decoded, Record, RecordKind, record_size_bytes};
+use super::record::{Record, RecordKind, RecordRead, record_size_bytes};
 use super::segment::segment_path;
 use lograft_os::threads::{RwLock, RwLockReadGuard};
 use lograft_os::{Os, ReadFile};
@@ -249,7 +249,7 @@ impl<O: Os> LogReader<O> {
         for slot in &span.slots {
             let offset = u64::from(slot.offset);
             let corrupt = || ReadError::Corrupt { index, file: path.clone(), offset };
-            let Decoded::Record { record, .. } = Record::decode(&bytes[at..], offset, span.seed) else {
+            let RecordRead::Record { record, .. } = Record::decode(&bytes[at..], offset, span.seed) else {
                 return Err(corrupt());
             };
             let RecordKind::Entry(kind) = record.kind else { return Err(corrupt()) };

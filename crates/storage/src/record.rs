@@ -102,7 +102,7 @@ pub(super) struct Record<'a> {
 
 /// What is at an offset of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Decoded<'a> {
+pub(super) enum RecordRead<'a> {
     /// A record, and its CRC.
     Record { record: Record<'a>, crc: u32 },
     /// A record with a valid CRC and an unknown kind: a newer version wrote it.
@@ -144,21 +144,25 @@ impl<'a> Record<'a> {
 
     /// Decodes the record at the beginning of `bytes`, without allocating. `offset` is their position in the segment;
     /// they must reach to the end of the segment, or at least of the record.
-    pub(super) fn decode(bytes: &'a [u8], offset: u64, seed: u32) -> Decoded<'a> {
-        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else { return Decoded::Broken };
+    pub(super) fn decode(bytes: &'a [u8], offset: u64, seed: u32) -> RecordRead<'a> {
+        let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
+            return RecordRead::Broken;
+        };
         let length = u32_at(header, 8) as usize;
         let code = [header[12], header[13]];
         let durable = u64_at(header, 32);
         // Cheap checks first: the search for later records tries every aligned offset.
         if code[0] == 0 || header[14..16] != [0, 0] || durable > offset {
-            return Decoded::Broken;
+            return RecordRead::Broken;
         }
-        let Some(payload) = rest.get(..length) else { return Decoded::Broken };
+        let Some(payload) = rest.get(..length) else { return RecordRead::Broken };
         let crc = u32_at(header, 0);
         if checksum(&bytes[4..HEADER_BYTES + length], seed) != crc {
-            return Decoded::Broken;
+            return RecordRead::Broken;
         }
-        let Some(kind) = RecordKind::from_code(code) else { return Decoded::UnknownKind { code, durable } };
+        let Some(kind) = RecordKind::from_code(code) else {
+            return RecordRead::UnknownKind { code, durable };
+        };
         let record = Record {
             kind,
             prev_crc: u32_at(header, 4),
@@ -167,7 +171,7 @@ impl<'a> Record<'a> {
             durable,
             payload,
         };
-        Decoded::Record { record, crc }
+        RecordRead::Record { record, crc }
     }
 }
 

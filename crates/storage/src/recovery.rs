@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::error::LogError;
 use super::reader::{Index, Slot};
 use super::record::{
-    ALIGNMENT, Decoded, Record, RecordKind, START_PAYLOAD_BYTES, SegmentStart, record_size_bytes,
+    ALIGNMENT, Record, RecordKind, RecordRead, START_PAYLOAD_BYTES, SegmentStart, record_size_bytes,
 };
 use super::segment::{
     FIRST_RECORD, FORMAT_VERSION, HeaderDefect, MAX_SEGMENT_BYTES, SegmentHeader, segment_id, segment_path,
@@ -53,7 +53,7 @@ pub struct Repair {
 
 /// Everything that recovery found.
 #[derive(Debug)]
-pub(super) struct Found<F> {
+pub(super) struct Scan<F> {
     pub(super) state: State,
     pub(super) entries: Vec<EntryMeta>,
     /// The entries that the database file does not cover, with their payloads.
@@ -89,7 +89,7 @@ pub(super) struct Tail {
     pub(super) cut: Option<Repair>,
 }
 
-impl<F> Default for Found<F> {
+impl<F> Default for Scan<F> {
     fn default() -> Self {
         Self {
             state: State::default(),
@@ -150,13 +150,13 @@ pub(super) fn examine<O: Os>(
     dir: &Path,
     identity: Identity,
     database: EntryId,
-) -> Result<Found<O::File>, LogError> {
+) -> Result<Scan<O::File>, LogError> {
     let mut probes = Vec::new();
     for id in segments_in(os, dir)? {
         probes.push(probe(os, dir, id, identity)?);
     }
     let started = probes.iter().rposition(|probe| probe.begin == Begin::Started).map_or(0, |last| last + 1);
-    let mut found = Found::default();
+    let mut found = Scan::default();
     for (position, probe) in probes.iter().enumerate() {
         match table::role(probe.begin, position < started, probe.proof) {
             Role::Part => {
@@ -258,7 +258,7 @@ fn damaged(file: PathBuf, offset: u64, index: LogIndex, reason: &str) -> LogErro
 }
 
 impl<F> Image<F> {
-    pub(super) fn decode(&self, offset: u64) -> Decoded<'_> {
+    pub(super) fn decode(&self, offset: u64) -> RecordRead<'_> {
         Record::decode(self.from(offset), offset, self.header.seed)
     }
 
@@ -270,10 +270,10 @@ impl<F> Image<F> {
     /// The first record, if it is a segment start.
     pub(super) fn start(&self) -> Option<(SegmentStart, Record<'_>, u32)> {
         match self.decode(FIRST_RECORD) {
-            Decoded::Record { record, crc } if record.kind == RecordKind::SegmentStart => {
+            RecordRead::Record { record, crc } if record.kind == RecordKind::SegmentStart => {
                 Some((SegmentStart::decode(record.payload)?, record, crc))
             }
-            Decoded::Record { .. } | Decoded::UnknownKind { .. } | Decoded::Broken => None,
+            RecordRead::Record { .. } | RecordRead::UnknownKind { .. } | RecordRead::Broken => None,
         }
     }
 
@@ -293,10 +293,10 @@ impl<F> Image<F> {
         let mut at = offset.saturating_add(ALIGNMENT as u64);
         while at < self.bytes.len() as u64 {
             match self.decode(at) {
-                Decoded::Record { record, .. } if record.durable > offset => return true,
-                Decoded::UnknownKind { durable, .. } if durable > offset => return true,
-                Decoded::Record { record, .. } => at += record.size_bytes(),
-                Decoded::UnknownKind { .. } | Decoded::Broken => at += ALIGNMENT as u64,
+                RecordRead::Record { record, .. } if record.durable > offset => return true,
+                RecordRead::UnknownKind { durable, .. } if durable > offset => return true,
+                RecordRead::Record { record, .. } => at += record.size_bytes(),
+                RecordRead::UnknownKind { .. } | RecordRead::Broken => at += ALIGNMENT as u64,
             }
         }
         false
@@ -324,20 +324,20 @@ fn probe<O: Os>(os: &O, dir: &Path, id: u64, identity: Identity) -> Result<Probe
 
 /// Reads the records of a started segment. Keeps the payloads of entries after `covered`.
 fn replay<F>(
-    found: &mut Found<F>,
+    found: &mut Scan<F>,
     image: &Image<F>,
     later: &[Probe],
     covered: LogIndex,
 ) -> Result<(), LogError> {
     let id = image.header.id;
     let is_first = found.index.is_without_segments();
-    let fail = |found: &Found<F>, offset, reason: &str| {
+    let fail = |found: &Scan<F>, offset, reason: &str| {
         damaged(image.path.clone(), offset, found.state.last().index, reason)
     };
     let segment = u32::try_from(id).map_err(|_| fail(found, 0, "its number is too large for a segment"))?;
     found.index.add_segment(segment, image.header.seed, Arc::clone(&image.file));
     let mut reading =
-        Reading { offset: FIRST_RECORD, last_crc: 0, last_kind: RecordKind::SegmentStart, covered };
+        SegmentCursor { offset: FIRST_RECORD, last_crc: 0, last_kind: RecordKind::SegmentStart, covered };
     let (stop, reason) = match reading.start(found, image, is_first) {
         Ok(()) => reading.run(found, image, segment),
         Err(reason) => (Stop::Contradiction, Some(reason)),
@@ -362,7 +362,7 @@ fn replay<F>(
             return Err(fail(found, reading.offset, &reason));
         }
     };
-    let Reading { offset, last_crc, last_kind, covered: _ } = reading;
+    let SegmentCursor { offset, last_crc, last_kind, covered: _ } = reading;
     found.tail = Some(Tail { header: image.header, offset, last_crc, last_kind, cut });
     Ok(())
 }
@@ -378,15 +378,15 @@ fn next_of(id: u64, last_crc: u32, later: &[Probe]) -> Next {
 }
 
 /// How far a segment has been read.
-struct Reading {
+struct SegmentCursor {
     offset: u64,
     last_crc: u32,
     last_kind: RecordKind,
     covered: LogIndex,
 }
 
-impl Reading {
-    fn start<F>(&mut self, found: &mut Found<F>, image: &Image<F>, is_first: bool) -> Result<(), String> {
+impl SegmentCursor {
+    fn start<F>(&mut self, found: &mut Scan<F>, image: &Image<F>, is_first: bool) -> Result<(), String> {
         let (start, record, crc) = image.start().ok_or("the segment has no start")?;
         if start.prev_segment != image.header.id - 1 {
             return Err(format!("it says that it follows segment {}", start.prev_segment));
@@ -403,16 +403,16 @@ impl Reading {
 
     /// Reads records up to the first one that is missing, broken or contradictory, and says what a
     /// contradictory one contradicts.
-    fn run<F>(&mut self, found: &mut Found<F>, image: &Image<F>, segment: u32) -> (Stop, Option<String>) {
+    fn run<F>(&mut self, found: &mut Scan<F>, image: &Image<F>, segment: u32) -> (Stop, Option<String>) {
         while self.last_kind != RecordKind::SegmentEnd {
             let (record, crc) = match image.decode(self.offset) {
-                Decoded::Record { record, crc } => (record, crc),
-                Decoded::UnknownKind { code, .. } => {
+                RecordRead::Record { record, crc } => (record, crc),
+                RecordRead::UnknownKind { code, .. } => {
                     let reason = format!("a newer lograft wrote a record of the unknown kind {code:?}");
                     return (Stop::Contradiction, Some(reason));
                 }
-                Decoded::Broken if image.is_zero_from(self.offset) => return (Stop::Zeros, None),
-                Decoded::Broken => return (Stop::Broken, None),
+                RecordRead::Broken if image.is_zero_from(self.offset) => return (Stop::Zeros, None),
+                RecordRead::Broken => return (Stop::Broken, None),
             };
             if let Err(reason) = self.take(found, image, &record, segment) {
                 return (Stop::Contradiction, Some(reason));
@@ -424,7 +424,7 @@ impl Reading {
 
     fn take<F>(
         &self,
-        found: &mut Found<F>,
+        found: &mut Scan<F>,
         image: &Image<F>,
         record: &Record<'_>,
         segment: u32,

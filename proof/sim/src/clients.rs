@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_kv::{
-    AccessChange, Attachment, Command, Compare, Compared, Effect, KeyRange, KeyRight, Once, Op, Operand,
+    AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyRight, Once, Op, Operand,
     Ordering, Outcome, Page, Refusal, Role, Selection, Signer, Sort, Txn,
 };
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, Consistency, RequestError, ResponseBody};
@@ -266,7 +266,7 @@ impl Clients {
         let operand = Operand::ModRevision(self.draw_condition(&key, model));
         let result =
             self.chance.pick(&[Ordering::Equal, Ordering::Equal, Ordering::NotEqual, Ordering::Less]);
-        let compare = vec![Compare { keys: Compared::Key(key.clone()), result, operand }];
+        let compare = vec![Compare { keys: CompareTarget::Key(key.clone()), result, operand }];
         let value = |part: &str| Bytes::from(format!("v{}{part}", token.0));
         let set = |key, value| Op::Set { key, value: Some(value), lease: Attachment::None, prev_kv: true };
         let change = match self.chance.below(4) {

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Violation, ensure};
-use lograft_kv::{Command, Effect, KeyValue, Op, OpEffect, Txn, TxnEffect, Versioned};
+use lograft_kv::{Command, Effect, KeyValue, Op, OpEffect, Txn, TxnEffect, VersionedValue};
 
 /// The most steps of one key's search.
 const MAX_STEPS: usize = 20_000;
@@ -39,7 +39,7 @@ pub(super) enum Deed {
 
 /// What a write did to each key, by its response. The operations of a transaction ask for what was there before.
 pub(super) fn deeds(command: &Command, effect: &Effect) -> Vec<(Bytes, Deed)> {
-    let swap = |key: &Bytes, prev: &Option<Versioned>, to| {
+    let swap = |key: &Bytes, prev: &Option<VersionedValue>, to| {
         vec![(key.clone(), Deed::Swap { from: prev.as_ref().map(|prev| prev.value.clone()), to })]
     };
     match (command, effect) {

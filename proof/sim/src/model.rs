@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_kv::{
-    Access, AccessChange, Attachment, Command, Compare, Compared, Effect, KeyRange, KeyRight, KeyValue, Op,
-    OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Signer, Sort, Txn, TxnEffect, Versioned,
+    Access, AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyRight, KeyValue,
+    Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Signer, Sort, Txn, TxnEffect,
+    VersionedValue,
 };
 use lograft_types::{LeaseId, LogIndex, Membership, Revision, level};
 
@@ -18,7 +19,7 @@ use lograft_types::{LeaseId, LogIndex, Membership, Revision, level};
 pub(super) struct Model {
     revision: Revision,
     /// For each key, what each of its changes left; `None` if it was deleted.
-    versions: BTreeMap<Bytes, Vec<(Revision, Option<Versioned>)>>,
+    versions: BTreeMap<Bytes, Vec<(Revision, Option<VersionedValue>)>>,
     /// Every command and its effect, by the revision in its outcome.
     effects: BTreeMap<Revision, Vec<(Command, Effect)>>,
     /// The leases, each with the entry that granted it.
@@ -63,14 +64,14 @@ impl Model {
     }
 
     /// What is stored under a key at a revision.
-    pub(super) fn get(&self, key: &[u8], at: Revision) -> Option<&Versioned> {
+    pub(super) fn get(&self, key: &[u8], at: Revision) -> Option<&VersionedValue> {
         let versions = self.versions.get(key)?;
         let known = versions.partition_point(|(revision, _)| *revision <= at);
         versions[..known].last()?.1.as_ref()
     }
 
     /// What the keys of a range held at a revision.
-    pub(super) fn range(&self, range: &KeyRange, at: Revision) -> BTreeMap<Bytes, Versioned> {
+    pub(super) fn range(&self, range: &KeyRange, at: Revision) -> BTreeMap<Bytes, VersionedValue> {
         let keys = self.versions.keys().filter(|key| range.contains(key));
         keys.filter_map(|key| Some((key.clone(), self.get(key, at)?.clone()))).collect()
     }
@@ -81,9 +82,9 @@ impl Model {
         range: &KeyRange,
         after: Revision,
         through: Revision,
-    ) -> Vec<(Revision, &Bytes, Option<&Versioned>)> {
+    ) -> Vec<(Revision, &Bytes, Option<&VersionedValue>)> {
         let of_key = |(key, versions)| {
-            let versions: &Vec<(Revision, Option<Versioned>)> = versions;
+            let versions: &Vec<(Revision, Option<VersionedValue>)> = versions;
             let first = versions.partition_point(|(revision, _)| *revision <= after);
             let due = versions[first..].iter().take_while(|(revision, _)| *revision <= through);
             due.map(move |(revision, left)| (*revision, key, left.as_ref())).collect::<Vec<_>>()
@@ -281,7 +282,7 @@ struct Trial<'m> {
     /// The revision of its changes.
     next: Revision,
     /// What it has left under the keys that it changed.
-    left: BTreeMap<Bytes, Option<Versioned>>,
+    left: BTreeMap<Bytes, Option<VersionedValue>>,
 }
 
 impl<'m> Trial<'m> {
@@ -289,7 +290,7 @@ impl<'m> Trial<'m> {
         Self { model, at, next: at.next(), left: BTreeMap::new() }
     }
 
-    fn get(&self, key: &[u8]) -> Option<Versioned> {
+    fn get(&self, key: &[u8]) -> Option<VersionedValue> {
         self.left.get(key).cloned().unwrap_or_else(|| self.model.get(key, self.at).cloned())
     }
 
@@ -388,7 +389,8 @@ impl<'m> Trial<'m> {
 
     /// Simulated clients compare only revisions.
     fn holds(&self, compare: &Compare) -> bool {
-        let (Compared::Key(key), Operand::ModRevision(wanted)) = (&compare.keys, &compare.operand) else {
+        let (CompareTarget::Key(key), Operand::ModRevision(wanted)) = (&compare.keys, &compare.operand)
+        else {
             panic!("no client compares like this: {compare:?}")
         };
         let found = mod_revision(self.get(key).as_ref());
@@ -401,9 +403,9 @@ impl<'m> Trial<'m> {
     }
 
     /// No simulated client keeps a lease that a key has.
-    fn set(&mut self, key: &Bytes, value: &Bytes, lease: Attachment) -> Option<Versioned> {
+    fn set(&mut self, key: &Bytes, value: &Bytes, lease: Attachment) -> Option<VersionedValue> {
         let prev = self.get(key);
-        let versioned = Versioned {
+        let versioned = VersionedValue {
             value: value.clone(),
             create_revision: prev.as_ref().map_or(self.next, |prev| prev.create_revision),
             mod_revision: self.next,
@@ -414,7 +416,7 @@ impl<'m> Trial<'m> {
         prev
     }
 
-    fn delete(&mut self, key: &Bytes) -> Option<Versioned> {
+    fn delete(&mut self, key: &Bytes) -> Option<VersionedValue> {
         let prev = self.get(key);
         if prev.is_some() {
             self.left.insert(key.clone(), None);
@@ -424,6 +426,6 @@ impl<'m> Trial<'m> {
 }
 
 /// The mod_revision of a key; 0 if it does not exist.
-fn mod_revision(stored: Option<&Versioned>) -> Revision {
+fn mod_revision(stored: Option<&VersionedValue>) -> Revision {
     stored.map_or(Revision::new(0), |stored| stored.mod_revision)
 }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use lograft_kv::{ChangeBatch, KeyRange, Position, Reading, Store, Versioned, Watcher};
+use lograft_kv::{ChangeBatch, KeyRange, Position, Store, VersionedValue, Watcher, WindowRead};
 use lograft_types::Revision;
 
 use super::model::Model;
@@ -31,7 +31,7 @@ pub(super) struct Watchers {
 #[derive(Debug)]
 struct Client {
     range: KeyRange,
-    copy: BTreeMap<Bytes, Versioned>,
+    copy: BTreeMap<Bytes, VersionedValue>,
     /// Of the last response.
     position: String,
     /// The newest change that it has heard of, for each key.
@@ -171,10 +171,10 @@ impl Served {
     ) -> Result<bool, Violation> {
         let before = self.watcher.position();
         let news = match self.watcher.read(&machine.window, max_bytes) {
-            Reading::ChangeBatch(news) => Some(news),
-            Reading::Nothing | Reading::Early(_) => None,
-            Reading::Behind => self.watcher.catch_up(store, max_bytes),
-            Reading::Unfinished => return self.respond(machine, store, max_bytes, model),
+            WindowRead::ChangeBatch(news) => Some(news),
+            WindowRead::Nothing | WindowRead::Early(_) => None,
+            WindowRead::Behind => self.watcher.catch_up(store, max_bytes),
+            WindowRead::Unfinished => return self.respond(machine, store, max_bytes, model),
         };
         let Some(news) = news else { return Ok(false) };
         self.check(&news, before, store.revision(), model)?;

@@ -38,7 +38,7 @@ impl Bench {
             let position = Position::at(self.feed.present().revision);
             self.feed.subscribe(Watcher::new(range, position), Tenant::default()).unwrap()
         };
-        assert_eq!(watch.read(100), Ok(Reading::Nothing));
+        assert_eq!(watch.read(100), Ok(WindowRead::Nothing));
         watch
     }
 }
@@ -57,7 +57,7 @@ fn is_woken(watch: &Subscription) -> bool {
 
 fn revisions(watch: &mut Subscription) -> Vec<u64> {
     match watch.read(100) {
-        Ok(Reading::ChangeBatch(ChangeBatch { changes, .. })) => {
+        Ok(WindowRead::ChangeBatch(ChangeBatch { changes, .. })) => {
             changes.iter().map(|change| change.revision.get()).collect()
         }
         other => panic!("{other:?}"),
@@ -97,12 +97,12 @@ fn who_has_heard_of_later_revisions_sleeps_until_the_node_has_them() {
     let mut bench = Bench::new();
     let position = Position::parse("1-3").unwrap();
     let mut watch = bench.feed.subscribe(Watcher::new(key("a"), position), Tenant::default()).unwrap();
-    assert_eq!(watch.read(100), Ok(Reading::Early(Revision::new(3))));
+    assert_eq!(watch.read(100), Ok(WindowRead::Early(Revision::new(3))));
     bench.set("a");
     assert!(!is_woken(&watch));
     bench.set("b");
     assert!(is_woken(&watch), "though the last change does not concern it");
-    assert_eq!(watch.read(100), Ok(Reading::Behind));
+    assert_eq!(watch.read(100), Ok(WindowRead::Behind));
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_new_map_wakes_everybody() {
     let mut watch = bench.watch(key("a"));
     bench.feed.publish(header(9), None, Some(Revision::new(9)), Vec::new());
     assert!(is_woken(&watch));
-    assert_eq!(watch.read(100), Ok(Reading::Behind), "something may have changed");
+    assert_eq!(watch.read(100), Ok(WindowRead::Behind), "something may have changed");
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn a_key_is_text_or_bytes_but_not_both() {
 
 #[test]
 fn stored_bytes_come_back_as_text_if_they_are_text() {
-    let stored = |value: &'static [u8]| Versioned {
+    let stored = |value: &'static [u8]| VersionedValue {
         value: Bytes::from_static(value),
         create_revision: Revision::new(2),
         mod_revision: Revision::new(2),

@@ -10,7 +10,7 @@ use lograft_types::{HardState, LogIndex};
 
 use super::*;
 use crate::backup::verify::verify;
-use crate::config::{Existing, Layers};
+use crate::config::{Layers, StoredIdentity};
 use crate::scripted_node::{CLUSTER, database_file, write_database};
 use crate::server::{StartError, open_directory};
 
@@ -41,7 +41,7 @@ impl Bench {
         self.config_with(name, &[])
     }
 
-    fn restore(&self, name: &str) -> Result<Restored, RestoreError> {
+    fn restore(&self, name: &str) -> Result<RestoreReport, RestoreError> {
         restore(self.backup.path(), &self.config(name), |_, _| {})
     }
 }
@@ -89,7 +89,7 @@ fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
     assert_ne!(token.cluster_id, restored.cluster_id);
     // The same flags start the node that has restored, without a word.
     open_directory(&bench.config("n1")).unwrap();
-    let existing = Existing {
+    let existing = StoredIdentity {
         identity: restored.identity(),
         name: "n1",
         restored_from: restored.restored_from,
@@ -98,7 +98,7 @@ fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
     };
     assert!(bench.config("n1").reconcile(&existing).unwrap().is_empty());
     // A directory that was founded empty is not of the restored cluster.
-    let said = bench.config("n1").reconcile(&Existing { restored_from: None, ..existing }).unwrap();
+    let said = bench.config("n1").reconcile(&StoredIdentity { restored_from: None, ..existing }).unwrap();
     assert_eq!(said.len(), 1, "the node was told something else");
 }
 

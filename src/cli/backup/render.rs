@@ -6,7 +6,7 @@ use lograft_storage::database::BackupStamp;
 use lograft_storage::inspect::Problem;
 use serde_json::{Value, json};
 
-use crate::backup::restore::Restored;
+use crate::backup::restore::RestoreReport;
 use crate::backup::verify::{FileFacts, FileFindings, Findings, LogFindings};
 use crate::cli::output::visible;
 use crate::cli::render::{line, table};
@@ -42,7 +42,7 @@ pub(super) fn backup(format: Format, path: &Path, facts: &FileFacts) -> String {
 }
 
 /// A directory that was restored.
-pub(super) fn restored(format: Format, dir: &Path, restored: &Restored) -> String {
+pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> String {
     let (meta, header) = (&restored.meta, &restored.header);
     match format {
         Format::Simple => format!(

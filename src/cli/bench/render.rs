@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::bench::{Checked, Part, Tally};
+use crate::bench::{CheckReport, Part, Tally};
 use crate::cli::render::{line, table};
 use lograft_cli::args::Format;
 
@@ -14,7 +14,7 @@ pub(super) struct Report {
     pub(super) seed: u64,
     pub(super) fill: Option<Part>,
     pub(super) run: Option<Part>,
-    pub(super) check: Option<Checked>,
+    pub(super) check: Option<CheckReport>,
     pub(super) interrupted: bool,
 }
 

@@ -31,12 +31,12 @@ const MAX_RECORD_BYTES: u64 = 1 << 20;
 /// The members whose data directories have been made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    members: Vec<Recorded>,
+    members: Vec<ListedMember>,
 }
 
 /// A member as `--initial-cluster` lists it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Recorded {
+struct ListedMember {
     name: String,
     peer_url: String,
 }
@@ -101,7 +101,7 @@ impl Plan {
 impl Record {
     fn of(plan: &Plan) -> Self {
         let recorded =
-            |node: &NodePlan| Recorded { name: node.name.clone(), peer_url: plan.url(&node.peer()) };
+            |node: &NodePlan| ListedMember { name: node.name.clone(), peer_url: plan.url(&node.peer()) };
         Self { members: plan.nodes.iter().map(recorded).collect() }
     }
 }

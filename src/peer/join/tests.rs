@@ -104,23 +104,26 @@ fn a_new_node_knows_the_others_answers_apart() {
         ..v1::JoinResponse::default()
     };
     let new = v1::JoinResponse { incarnation: 98, feature_level: 8, ..answer(Answer::New, CLUSTER.get()) };
-    let own = Introduced { incarnation: 98, feature_level: 8 };
-    assert_eq!(founds.understand(new), Said::MayFound { own, known: BTreeMap::new() });
+    let own = FounderInfo { incarnation: 98, feature_level: 8 };
+    assert_eq!(founds.understand(new), JoinAnswer::MayFound { own, known: BTreeMap::new() });
     let mut first = Membership::first(&members());
     first.members[1].incarnation = 12;
     let founded = v1::JoinResponse {
         membership: first.encode().unwrap().into(),
         ..answer(Answer::MayFound, CLUSTER.get())
     };
-    let known = BTreeMap::from([("n2".to_owned(), Introduced { incarnation: 12, feature_level: 0 })]);
-    assert_eq!(founds.understand(founded), Said::MayFound { own: Introduced::default(), known });
+    let known = BTreeMap::from([("n2".to_owned(), FounderInfo { incarnation: 12, feature_level: 0 })]);
+    assert_eq!(founds.understand(founded), JoinAnswer::MayFound { own: FounderInfo::default(), known });
     assert!(
-        matches!(founds.understand(answer(Answer::New, 77)), Said::Nothing(why) if why.contains("other first members"))
+        matches!(founds.understand(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("other first members"))
     );
-    assert!(matches!(founds.understand(answer(Answer::New, 0)), Said::Nothing(_)), "that one only joins");
-    assert!(matches!(joins.understand(answer(Answer::Unspecified, 0)), Said::Nothing(_)));
+    assert!(
+        matches!(founds.understand(answer(Answer::New, 0)), JoinAnswer::Nothing(_)),
+        "that one only joins"
+    );
+    assert!(matches!(joins.understand(answer(Answer::Unspecified, 0)), JoinAnswer::Nothing(_)));
     let refused = v1::JoinResponse { reason: "why".to_owned(), node_id: 3, ..answer(Answer::Refused, 0) };
-    assert_eq!(founds.understand(refused), Said::Refused("why".to_owned(), NodeId::new(3)));
+    assert_eq!(founds.understand(refused), JoinAnswer::Refused("why".to_owned(), NodeId::new(3)));
     let mut of = membership();
     of.voters.pop();
     of.learners = vec![NodeId::new(3)];
@@ -130,14 +133,14 @@ fn a_new_node_knows_the_others_answers_apart() {
         membership: of.encode().unwrap().into(),
         ..answer(Answer::Joined, CLUSTER.get())
     };
-    let Said::Joined(found) = joins.understand(joined.clone()) else { panic!() };
+    let JoinAnswer::Joined(found) = joins.understand(joined.clone()) else { panic!() };
     assert_eq!(
         (found.identity, found.added_index),
         (Identity { cluster: CLUSTER, node: NodeId::new(3) }, LogIndex::new(4),)
     );
     assert_eq!(found.members, members()[..2], "the voters: it is no member that counts yet");
     let broken = v1::JoinResponse { membership: vec![b'{'].into(), ..joined };
-    assert!(matches!(joins.understand(broken), Said::Nothing(_)));
+    assert!(matches!(joins.understand(broken), JoinAnswer::Nothing(_)));
 }
 
 #[test]
@@ -151,7 +154,7 @@ fn a_node_that_has_not_restored_the_backup_is_told_apart_from_one_with_other_set
         ..v1::JoinResponse::default()
     };
     let why = |newcomer: &Newcomer, response| match newcomer.understand(response) {
-        Said::Nothing(why) => why,
+        JoinAnswer::Nothing(why) => why,
         other => panic!("{other:?}"),
     };
     assert!(why(&restored, new(77, false)).contains("restore the backup there, too"));
@@ -182,18 +185,18 @@ fn whoever_restores_a_backup_beside_a_running_cluster_hears_the_harmless_advice_
 
 #[test]
 fn who_lets_a_node_in_counts_more_than_a_member_that_lags() {
-    let refused = ("n1".to_owned(), Said::Refused("add it first".to_owned(), NodeId::new(0)));
-    let silent = ("n2".to_owned(), Said::Nothing("it does not answer".to_owned()));
-    let joined = Joined {
+    let refused = ("n1".to_owned(), JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)));
+    let silent = ("n2".to_owned(), JoinAnswer::Nothing("it does not answer".to_owned()));
+    let joined = Admission {
         identity: Identity { cluster: CLUSTER, node: NodeId::new(4) },
         added_index: LogIndex::new(9),
         members: members(),
         founders: Vec::new(),
     };
-    let let_in = ("n3".to_owned(), Said::Joined(joined.clone()));
+    let let_in = ("n3".to_owned(), JoinAnswer::Joined(joined.clone()));
     assert_eq!(settled(&[refused.clone(), silent.clone(), let_in]), Some(Ok(JoinResult::Joined(joined))));
     assert!(
-        matches!(settled(&[silent.clone(), refused]), Some(Err(NotAwaited { member, .. })) if member == "n1")
+        matches!(settled(&[silent.clone(), refused]), Some(Err(JoinRefusal { member, .. })) if member == "n1")
     );
     assert_eq!(settled(&[silent]), None);
 }

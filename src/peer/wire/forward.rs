@@ -214,7 +214,7 @@ pub(in crate::peer) fn is_took_no_more(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use lograft_kv::{Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, Versioned};
+    use lograft_kv::{Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, VersionedValue};
     use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
     use lograft_types::LeaseId;
     use prost::Message;
@@ -235,10 +235,10 @@ mod tests {
 
     #[test]
     fn only_an_older_member_gets_the_previous_value_without_asking() {
-        let prev = Some(Versioned { value: vec![7; 1000].into(), ..Versioned::default() });
+        let prev = Some(VersionedValue { value: vec![7; 1000].into(), ..VersionedValue::default() });
         let (set, deleted) = (Effect::Set { prev: prev.clone() }, Effect::Deleted { prev });
         assert_eq!(sent(set.clone(), level::OUTCOME).0, Effect::Set { prev: None });
-        let existed = Effect::Deleted { prev: Some(Versioned::default()) };
+        let existed = Effect::Deleted { prev: Some(VersionedValue::default()) };
         assert_eq!(sent(deleted.clone(), level::OUTCOME).0, existed);
         for effect in [set, deleted] {
             assert_eq!(sent(effect.clone(), level::OUTCOME - 1).0, effect);
@@ -250,7 +250,7 @@ mod tests {
     fn the_longest_outcome_of_a_deleted_range_fits_into_a_message() {
         let (key, revision) =
             (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
-        let stored = Versioned {
+        let stored = VersionedValue {
             value: Bytes::new(),
             create_revision: revision,
             mod_revision: revision,

@@ -3,7 +3,7 @@
 //! Caveat: this form never changes. A new [`Effect`] comes with a new level, so no such member ever hears of it: send it as
 //! `Noted` here. The module goes when clusters cannot be upgraded from those levels any more.
 
-use lograft_kv::{Effect, KeyValue, OpEffect, Page, Refusal, TxnEffect, Versioned};
+use lograft_kv::{Effect, KeyValue, OpEffect, Page, Refusal, TxnEffect, VersionedValue};
 use lograft_types::{LeaseId, Revision};
 
 use crate::proto::v1;
@@ -93,8 +93,8 @@ fn txn_from_wire(wire: v1::TxnEffect) -> Option<TxnEffect> {
     Some(TxnEffect { succeeded: wire.succeeded, effects: effects.collect::<Option<_>>()? })
 }
 
-fn versioned_from_wire(stored: v1::Versioned) -> Versioned {
-    Versioned {
+fn versioned_from_wire(stored: v1::Versioned) -> VersionedValue {
+    VersionedValue {
         value: stored.value,
         create_revision: Revision::new(stored.create_revision),
         mod_revision: Revision::new(stored.mod_revision),
@@ -103,7 +103,7 @@ fn versioned_from_wire(stored: v1::Versioned) -> Versioned {
     }
 }
 
-fn versioned_to_wire(stored: Versioned) -> v1::Versioned {
+fn versioned_to_wire(stored: VersionedValue) -> v1::Versioned {
     v1::Versioned {
         value: stored.value,
         create_revision: stored.create_revision.get(),

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{
-    Asked, CERTIFICATE_EXPIRED, DISK_FULL, DISK_SLOW, Finding, Grade, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
+    CERTIFICATE_EXPIRED, DISK_FULL, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH,
+    see,
 };
 use crate::tls::EXPIRED;
 use crate::{Error, HttpUrl, v1};
@@ -21,7 +22,7 @@ pub(super) struct Cluster<'a> {
     /// Those that have answered, and where.
     pub(super) answers: Vec<(&'a str, &'a v1::StatusResponse)>,
     /// Everybody who was asked.
-    pub(super) asked: Vec<Asked<'a>>,
+    pub(super) asked: Vec<Inquiry<'a>>,
 }
 
 impl<'a> Cluster<'a> {
@@ -588,7 +589,7 @@ fn has_not_run(member: &v1::Member) -> bool {
     member.incarnation == 0 && member.added_index > 0
 }
 
-pub(super) fn failure<'a>(asked: &Asked<'a>) -> Option<(&'a str, &'a Error)> {
+pub(super) fn failure<'a>(asked: &Inquiry<'a>) -> Option<(&'a str, &'a Error)> {
     Some((asked.at, asked.answer.as_ref().err()?))
 }
 

@@ -36,7 +36,7 @@ fn refused(at: &str) -> Answer {
 
 /// What is not as it should be, each in a line that begins with its grade.
 fn found(answers: &[Answer]) -> String {
-    let findings = diagnose(&Asked::named(answers)).into_iter().filter(|finding| finding.grade > Grade::Ok);
+    let findings = diagnose(&Inquiry::named(answers)).into_iter().filter(|finding| finding.grade > Grade::Ok);
     findings.map(|finding| format!("{:?} {}\n", finding.grade, finding.text)).collect()
 }
 
@@ -51,8 +51,8 @@ fn assert_found(answers: &[Answer], words: &[&str]) {
 fn a_cluster_that_is_well_has_nothing_wrong() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(node(3)), at_home(node(2))];
     assert_eq!(found(&answers), "");
-    assert_eq!(leader(&Asked::named(&answers)), Some(("n1".to_owned(), 3)));
-    assert!(is_settled(&Asked::named(&answers)));
+    assert_eq!(leader(&Inquiry::named(&answers)), Some(("n1".to_owned(), 3)));
+    assert!(is_settled(&Inquiry::named(&answers)));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_member_that_knows_no_leader_is_named_with_the_reason() {
         &answers,
         &["Wrong n3 knows no leader", "n1 leads", "n3 does not reach n1: the node's certificate"],
     );
-    assert!(!is_settled(&Asked::named(&answers)), "an election looks the same");
+    assert!(!is_settled(&Inquiry::named(&answers)), "an election looks the same");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn without_a_majority_nobody_is_replaced() {
     // The leader does not know it yet.
     let answers = [at_home(node(1)), refused("n2:2379"), refused("n3:2379")];
     assert_found(&answers, &["Wrong n1 leads, but only 1 of 3 voters answered", "bring back n2 or n3"]);
-    assert!(!is_settled(&Asked::named(&answers)));
+    assert!(!is_settled(&Inquiry::named(&answers)));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn an_address_where_nobody_answers_is_wrong_only_if_somebody_has_named_it() {
     let n1 = at_home(v1::StatusResponse { others, ..node(1) });
     let answers = [n1.clone(), refused("n2:2379")];
     assert_found(&answers, &["Wrong n2 runs, but does not answer here at n2:2379"]);
-    let mut asked = Asked::named(&answers);
+    let mut asked = Inquiry::named(&answers);
     asked[1].is_named = false;
     let grades: Vec<_> = diagnose(&asked).into_iter().map(|finding| finding.grade).collect();
     assert_eq!(grades.first(), Some(&Grade::Warning), "it may be in a network of its own");
@@ -174,7 +174,7 @@ fn an_address_where_nobody_answers_is_wrong_only_if_somebody_has_named_it() {
 #[test]
 fn members_that_nobody_has_asked_are_asked_where_they_serve_clients() {
     let answers = [at_home(node(1)), refused("n2:2379")];
-    assert_eq!(unasked(&Asked::named(&answers)), ["n3:2379"]);
+    assert_eq!(unasked(&Inquiry::named(&answers)), ["n3:2379"]);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn of_two_processes_with_one_directory_the_refused_one_goes() {
 #[test]
 fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(node(3))];
-    let asked = Asked::named(&answers);
+    let asked = Inquiry::named(&answers);
     let added_at = |added_index, cluster, id, incarnation| {
         let found = of_directory(&asked, "DIR", cluster, id, incarnation, added_index);
         let found = found.expect("nodes have answered");

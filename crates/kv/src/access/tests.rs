@@ -3,7 +3,7 @@ use lograft_types::{LeaseId, Revision, level};
 use super::*;
 use crate::command::{Command, Signer};
 use crate::store::Store;
-use crate::txn::{Compared, Op, Txn};
+use crate::txn::{CompareTarget, Op, Txn};
 use crate::{Attachment, Compare, Effect, Operand, Ordering, Outcome, Selection};
 
 fn bytes(text: &str) -> Bytes {
@@ -172,9 +172,9 @@ fn every_part_of_a_transaction_needs_its_right_whether_it_runs_or_not() {
         (txn(Op::Get { key: key.clone() }), [true, true, false]),
         (txn(list("a/x")), [true, true, false]),
         (txn(list("")), [false; 3]),
-        (compared(Compared::Key(key.clone())), [true, true, false]),
-        (compared(Compared::Prefix(bytes("a/"))), [true, true, false]),
-        (compared(Compared::Prefix(bytes("b"))), [false; 3]),
+        (compared(CompareTarget::Key(key.clone())), [true, true, false]),
+        (compared(CompareTarget::Prefix(bytes("a/"))), [true, true, false]),
+        (compared(CompareTarget::Prefix(bytes("b"))), [false; 3]),
         (inner(Op::Get { key: bytes("b") }), [false; 3]),
         (inner(of(false)), [true, false, true]),
     ] {
@@ -199,10 +199,10 @@ fn whoever_may_write_a_key_may_know_everything_about_it_but_its_value() {
     bench.change(AccessChange::Enable);
     // Whether writer may do it, once everybody knows this rule.
     for (command, may) in [
-        (compared(Compared::Key(own.clone()), Operand::ModRevision(Revision::new(0))), true),
-        (compared(Compared::Key(own.clone()), Operand::Value(bytes("v"))), false),
-        (compared(Compared::Key(foreign.clone()), Operand::Version(0)), false),
-        (compared(Compared::Prefix(bytes("a/")), Operand::Version(0)), false),
+        (compared(CompareTarget::Key(own.clone()), Operand::ModRevision(Revision::new(0))), true),
+        (compared(CompareTarget::Key(own.clone()), Operand::Value(bytes("v"))), false),
+        (compared(CompareTarget::Key(foreign.clone()), Operand::Version(0)), false),
+        (compared(CompareTarget::Prefix(bytes("a/")), Operand::Version(0)), false),
         (txn(Op::List(names(&own))), true),
         (txn(Op::List(names(&foreign))), false),
         (txn(Op::List(below)), false),

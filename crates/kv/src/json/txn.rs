@@ -20,7 +20,7 @@ use super::{Command, CommandError, DELETE, Field, SET, Text, by, bytes_of, malfo
 use crate::command::Signer;
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Revisions, Selection, Sort};
-use crate::txn::{Compare, Compared, Op, Operand, Ordering, Txn};
+use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 
 /// The name of the command.
 pub(super) const TXN: &str = "TXN";
@@ -77,8 +77,8 @@ fn append_list<T>(items: &[T], append: fn(&T, &mut Vec<u8>), json: &mut Vec<u8>)
 fn append_compare(compare: &Compare, json: &mut Vec<u8>) {
     json.push(b'{');
     match &compare.keys {
-        Compared::Key(key) => Field::new("key", key).append_to(json),
-        Compared::Prefix(prefix) => Field::new("prefix", prefix).append_to(json),
+        CompareTarget::Key(key) => Field::new("key", key).append_to(json),
+        CompareTarget::Prefix(prefix) => Field::new("prefix", prefix).append_to(json),
     }
     let result = RESULTS.iter().find(|(result, _)| *result == compare.result);
     let (_, result) = result.expect("every result has a name");
@@ -382,8 +382,8 @@ fn compare_of(raw: RawCompare<'_>) -> Result<Compare, CommandError> {
     let prefix = bytes_of(TXN, "prefix", raw.prefix, raw.prefix64)?;
     let keys = match (key, prefix) {
         (Some(key), None) if key.is_empty() => return Err(CommandError::EmptyKey),
-        (Some(key), None) => Compared::Key(key),
-        (None, Some(prefix)) => Compared::Prefix(prefix),
+        (Some(key), None) => CompareTarget::Key(key),
+        (None, Some(prefix)) => CompareTarget::Prefix(prefix),
         (None, None) | (Some(_), Some(_)) => return Err(CommandError::Comparison),
     };
     let result = RESULTS.iter().find(|(_, name)| *name == raw.result.0).ok_or(CommandError::Comparison)?.0;

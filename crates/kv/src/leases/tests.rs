@@ -6,8 +6,8 @@ use super::*;
 use crate::lease::{Attachment, Checkpoint};
 use crate::testing::history;
 use crate::{
-    Command, Compare, Compared, Effect, LineError, Op, OpEffect, Operand, Ordering, Outcome, Refusal, Store,
-    StoreBlock, Txn, TxnEffect,
+    Command, Compare, CompareTarget, Effect, LineError, Op, OpEffect, Operand, Ordering, Outcome, Refusal,
+    Store, StoreBlock, Txn, TxnEffect,
 };
 
 const LEASE: LeaseId = LeaseId::new(7);
@@ -136,8 +136,11 @@ fn pitfall_57_a_late_write_is_refused_by_the_state_machine() {
     let Command::Txn(txn) = set("c", Some("fenced"), Attachment::None) else { unreachable!() };
     let fenced = Command::Txn(Txn { if_lease: Some(LEASE), ..txn.clone() });
     assert!(effect(&mut store, &fenced).is_change());
-    let holds =
-        Compare { keys: Compared::Key(bytes("a")), result: Ordering::Equal, operand: Operand::Lease(LEASE) };
+    let holds = Compare {
+        keys: CompareTarget::Key(bytes("a")),
+        result: Ordering::Equal,
+        operand: Operand::Lease(LEASE),
+    };
     let compared = Command::Txn(Txn { compare: vec![holds], ..txn });
     assert!(effect(&mut store, &compared).is_change());
     run(&mut store, &revoke(LEASE));

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
-use crate::effect::Versioned;
+use crate::effect::VersionedValue;
 use crate::json::{Text, needs_escape};
 use crate::lease::{Label, Lease};
 use crate::ordered_map::Key;
@@ -87,19 +87,19 @@ impl LineError {
 }
 
 /// A line, and its length in bytes.
-type Parsed = (OwnedLine, usize);
+type ParsedLine = (OwnedLine, usize);
 
 /// Parses the first of these lines, which has this number in its block.
 ///
 /// # Errors
 /// If it is not exactly as [`Line::append_to`] writes it.
-pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
+pub(crate) fn parse_line(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     parse_plain(lines).map_or_else(|| parse_any(lines, number), Ok)
 }
 
 /// Parses the first of these lines if it holds a key and a value in plain text, without escapes or base64: the common
 /// case. Accepts only the spelling of [`Line::append_to`].
-fn parse_plain(lines: &[u8]) -> Option<Parsed> {
+fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     let mut rest = lines;
     skip(&mut rest, b"{\"key\":\"")?;
     let key = take_text(&mut rest)?;
@@ -159,7 +159,7 @@ fn take_number(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// Parses the first of these lines, or says what is wrong with it.
-fn parse_any(lines: &[u8], number: u64) -> Result<Parsed, LineError> {
+fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let length = lines.iter().position(|byte| *byte == b'\n').map_or(lines.len(), |end| end + 1);
     let line = &lines[..length];
     let parsed = match first_field(line) {
@@ -275,9 +275,9 @@ impl Numbers {
             && self.version > 0
     }
 
-    fn of(self, value: Bytes) -> Versioned {
+    fn of(self, value: Bytes) -> VersionedValue {
         let Self { create_revision, mod_revision, version, lease } = self;
-        Versioned { value, create_revision, mod_revision, version, lease }
+        VersionedValue { value, create_revision, mod_revision, version, lease }
     }
 }
 

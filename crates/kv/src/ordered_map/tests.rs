@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-impl Measured for u64 {
+impl MapValue for u64 {
     fn revised_at(&self) -> Revision {
         Revision::new(*self)
     }
@@ -125,14 +125,14 @@ fn a_map_is_not_built_from_pairs_that_do_not_rise() {
         OrderedMap::from_sorted(keys.iter().map(|key| (Key::from(key.as_bytes()), 1_u64))).map(drop)
     };
     assert_eq!(build(&["", "a", "aa", "b"]), Ok(()));
-    assert_eq!(build(&["a", "a"]), Err(Unsorted));
-    assert_eq!(build(&["b", "a"]), Err(Unsorted));
+    assert_eq!(build(&["a", "a"]), Err(OrderError));
+    assert_eq!(build(&["b", "a"]), Err(OrderError));
     // The last pair of one leaf and the first of the next.
     let keys: Vec<String> = (0..17).map(|n| format!("{n:02}")).collect();
     let mut keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
     assert_eq!(build(&keys), Ok(()));
     keys[16] = "15";
-    assert_eq!(build(&keys), Err(Unsorted));
+    assert_eq!(build(&keys), Err(OrderError));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::{Command, Op, OpEffect, Refusal, Store, StoreBlock, Txn, Versioned};
+use crate::{Command, Op, OpEffect, Refusal, Store, StoreBlock, Txn, VersionedValue};
 use lograft_types::level;
 
 fn bytes(text: &str) -> Bytes {
@@ -128,7 +128,7 @@ fn pitfall_109_a_request_is_refused_if_the_memory_does_not_reach_back() {
 fn large_responses_make_the_memory_shorter() {
     let mut requests = Requests::default();
     let value = Bytes::from(vec![b'x'; 3 << 20]);
-    let got = OpEffect::Got(Some(Versioned { value, ..Versioned::default() }.of(&bytes("k"))));
+    let got = OpEffect::Got(Some(VersionedValue { value, ..VersionedValue::default() }.of(&bytes("k"))));
     let effect = Effect::Txn(crate::TxnEffect { succeeded: true, effects: vec![got] });
     for number in 1..=100 {
         let outcome = Outcome { revision: Revision::new(number), effect: effect.clone() };

@@ -13,10 +13,10 @@ use lograft_types::{LeaseId, LogIndex, Revision, level, mark};
 use super::plan::Plan;
 use super::quota::Growth;
 use super::work::HASHED_BYTES;
-use super::{Store, Stored};
+use super::{Store, StoredValue};
 use crate::access::owner_id;
 use crate::command::{Command, CommandError, Once, Signer};
-use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::lease::{Attachment, Lease};
 use crate::requests::OtherRequest;
 use crate::selection::KeyRange;
@@ -302,7 +302,7 @@ impl Store {
         value: Option<&Bytes>,
         lease: Attachment,
         next: Revision,
-    ) -> Option<Versioned> {
+    ) -> Option<VersionedValue> {
         self.revision = next;
         let before = self.map.get(key);
         let prev = before.map(|stored| &stored.versioned);
@@ -314,12 +314,12 @@ impl Store {
             Attachment::Kept => was_attached_to,
             Attachment::To(lease) => lease,
         };
-        let versioned = |value| Versioned { value, create_revision, mod_revision: next, version, lease };
+        let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
         let stored = match (value, before) {
             // The command's value may be a slice of a much larger buffer.
-            (Some(value), _) => Stored::new(key, versioned(Bytes::copy_from_slice(value))),
+            (Some(value), _) => StoredValue::new(key, versioned(Bytes::copy_from_slice(value))),
             (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
-            (None, None) => Stored::new(key, versioned(Bytes::new())),
+            (None, None) => StoredValue::new(key, versioned(Bytes::new())),
         };
         let versioned = stored.versioned.clone();
         // The hash of a long value takes as long as many small keys.
@@ -335,7 +335,7 @@ impl Store {
         prev
     }
 
-    fn delete(&mut self, key: &[u8], next: Revision) -> Option<Versioned> {
+    fn delete(&mut self, key: &[u8], next: Revision) -> Option<VersionedValue> {
         let prev = self.map.remove(key)?;
         self.revision = next;
         self.deletions.remember(key, next);
@@ -345,7 +345,7 @@ impl Store {
         Some(prev)
     }
 
-    fn changed(&mut self, key: &[u8], stored: Option<Versioned>, prev: Option<Versioned>) {
+    fn changed(&mut self, key: &[u8], stored: Option<VersionedValue>, prev: Option<VersionedValue>) {
         let (revision, key) = (self.revision, Bytes::copy_from_slice(key));
         self.changes.push(Change { revision, key, stored, prev, ..Change::default() });
     }
@@ -377,7 +377,7 @@ impl Store {
     }
 
     /// Subtracts a pair that left the map from the sums.
-    fn retire(&mut self, stored: Arc<Stored>) -> Versioned {
+    fn retire(&mut self, stored: Arc<StoredValue>) -> VersionedValue {
         self.size_bytes -= stored.line_bytes;
         self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);
         Arc::unwrap_or_clone(stored).versioned

@@ -12,7 +12,7 @@ use crate::command::{Command, Signer};
 use crate::effect::Refusal;
 use crate::lease::Lease;
 use crate::selection::{KeyRange, contains};
-use crate::txn::{Compared, Op, Operand, Txn};
+use crate::txn::{CompareTarget, Op, Operand, Txn};
 
 impl Store {
     /// Who may do what, if that is checked.
@@ -153,15 +153,15 @@ impl Access {
             writes(range.clone()).or_else(|| if prev_kv { reads(range) } else { None })
         };
         let compared = txn.compare.iter().find_map(|compare| match (&compare.keys, &compare.operand) {
-            (Compared::Key(key), Operand::Value(_)) => reads(KeyRange::only(key)),
+            (CompareTarget::Key(key), Operand::Value(_)) => reads(KeyRange::only(key)),
             (
-                Compared::Key(key),
+                CompareTarget::Key(key),
                 Operand::Version(_)
                 | Operand::CreateRevision(_)
                 | Operand::ModRevision(_)
                 | Operand::Lease(_),
             ) => knows(key),
-            (Compared::Prefix(prefix), _) => reads(KeyRange::prefix(prefix)),
+            (CompareTarget::Prefix(prefix), _) => reads(KeyRange::prefix(prefix)),
         });
         let mut operations = txn.success.iter().chain(&txn.failure);
         compared.or_else(|| {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
-use super::{Pair, Store, Stored};
+use super::{Pair, Store, StoredValue};
 use crate::guard::Guard;
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, Place};
@@ -185,7 +185,7 @@ impl StoreBlock {
             if versioned.lease != LeaseId::NONE {
                 block.attached.push((versioned.lease, Key::clone(&key)));
             }
-            let stored = Stored::with_line(&key, versioned, length as u64);
+            let stored = StoredValue::with_line(&key, versioned, length as u64);
             block.hash_sum = block.hash_sum.wrapping_add(stored.hash());
             block.size_bytes += length as u64;
             block.pairs.push((key, Arc::new(stored)));

@@ -11,12 +11,12 @@ use twox_hash::XxHash3_128;
 use super::Store;
 use crate::access::owner_id;
 use crate::command::{Command, Signer};
-use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, Versioned};
+use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::guard::Guard;
 use crate::lease::{Attachment, Lease};
 use crate::selection::{KeyRange, Revisions, Selection, Sort};
 use crate::state_hash::{deletion_hash, forgotten_hash, lease_hash, pair_hash, state_hash};
-use crate::txn::{Compare, Compared, Op, Operand, Ordering, Txn};
+use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 
 impl Store {
     /// The hash, computed anew from what the store lists.
@@ -53,7 +53,7 @@ impl Store {
 /// The simplest possible store.
 #[derive(Clone, Default)]
 pub(crate) struct Model {
-    map: BTreeMap<Bytes, Versioned>,
+    map: BTreeMap<Bytes, VersionedValue>,
     leases: BTreeMap<LeaseId, Lease>,
     /// Each with its user and id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
@@ -105,7 +105,7 @@ impl Model {
         }
         let remembered = match &outcome.effect {
             Effect::Set { .. } => Effect::Set { prev: None },
-            Effect::Deleted { prev: Some(_) } => Effect::Deleted { prev: Some(Versioned::default()) },
+            Effect::Deleted { prev: Some(_) } => Effect::Deleted { prev: Some(VersionedValue::default()) },
             effect if has_owners && effect.is_too_long() => {
                 Effect::Refused(Refusal::TooOld { forgotten: outcome.revision })
             }
@@ -360,10 +360,10 @@ impl Model {
         TxnEffect { succeeded, effects: effects.collect() }
     }
 
-    fn set(&mut self, key: &Bytes, value: Option<&Bytes>, lease: Attachment) -> Option<Versioned> {
+    fn set(&mut self, key: &Bytes, value: Option<&Bytes>, lease: Attachment) -> Option<VersionedValue> {
         let prev = self.map.get(key).cloned();
         let now = Revision::new(2 + self.changes);
-        let stored = Versioned {
+        let stored = VersionedValue {
             value: value.or(prev.as_ref().map(|prev| &prev.value)).cloned().unwrap_or_default(),
             create_revision: prev.as_ref().map_or(now, |prev| prev.create_revision),
             mod_revision: now,
@@ -379,16 +379,16 @@ impl Model {
         prev
     }
 
-    fn delete(&mut self, key: &Bytes) -> Option<Versioned> {
+    fn delete(&mut self, key: &Bytes) -> Option<VersionedValue> {
         let prev = self.map.remove(key);
         self.is_changed |= prev.is_some();
         prev
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let mut found: Vec<Option<&Versioned>> = match &compare.keys {
-            Compared::Key(key) => vec![self.map.get(key)],
-            Compared::Prefix(prefix) => self
+        let mut found: Vec<Option<&VersionedValue>> = match &compare.keys {
+            CompareTarget::Key(key) => vec![self.map.get(key)],
+            CompareTarget::Prefix(prefix) => self
                 .map
                 .iter()
                 .filter(|(key, _)| key.starts_with(prefix))
@@ -398,7 +398,7 @@ impl Model {
         if found.is_empty() {
             found.push(None);
         }
-        let number = |stored: Option<&Versioned>, of: fn(&Versioned) -> u64| stored.map_or(0, of);
+        let number = |stored: Option<&VersionedValue>, of: fn(&VersionedValue) -> u64| stored.map_or(0, of);
         found.into_iter().all(|stored| {
             let order = match &compare.operand {
                 Operand::Value(value) => stored.map(|stored| stored.value.cmp(value)),
@@ -451,7 +451,7 @@ impl Model {
     }
 
     /// A page of these keys; the range and the bounds of the selection are ignored.
-    fn page_of(&self, is_listed: impl Fn(&Bytes, &Versioned) -> bool, selection: &Selection) -> Page {
+    fn page_of(&self, is_listed: impl Fn(&Bytes, &VersionedValue) -> bool, selection: &Selection) -> Page {
         let listed = self.map.iter().filter(|(key, stored)| is_listed(key, stored));
         let mut listed: Vec<KeyValue> =
             listed.map(|(key, stored)| KeyValue { key: key.clone(), stored: stored.clone() }).collect();
@@ -502,11 +502,11 @@ enum Need {
 /// The ranges that a transaction may read or write.
 fn needed(txn: &Txn, needs: &mut Vec<(KeyRange, Need)>) {
     needs.extend(txn.compare.iter().map(|compare| match &compare.keys {
-        Compared::Key(key) if matches!(compare.operand, Operand::Value(_)) => {
+        CompareTarget::Key(key) if matches!(compare.operand, Operand::Value(_)) => {
             (KeyRange::only(key), Need::Read)
         }
-        Compared::Key(key) => (KeyRange::only(key), Need::Know),
-        Compared::Prefix(prefix) => (KeyRange::prefix(prefix), Need::Read),
+        CompareTarget::Key(key) => (KeyRange::only(key), Need::Know),
+        CompareTarget::Prefix(prefix) => (KeyRange::prefix(prefix), Need::Read),
     }));
     for operation in txn.success.iter().chain(&txn.failure) {
         let (range, is_write, reads) = match operation {

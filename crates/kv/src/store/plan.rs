@@ -6,7 +6,7 @@ use super::Store;
 use crate::effect::Refusal;
 use crate::lease::Attachment;
 use crate::selection::KeyRange;
-use crate::txn::{Compare, Compared, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::txn::{Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Txn};
 
 /// What a transaction will do, as decided before its first operation.
 #[derive(Debug, Default)]
@@ -114,8 +114,8 @@ impl Store {
 
     fn holds(&self, compare: &Compare, touched_keys: &mut usize) -> bool {
         match &compare.keys {
-            Compared::Key(key) => compare.holds_for(self.get(key)),
-            Compared::Prefix(prefix) => {
+            CompareTarget::Key(key) => compare.holds_for(self.get(key)),
+            CompareTarget::Prefix(prefix) => {
                 let found = self.range(&KeyRange::prefix(prefix)).map(|(_, stored)| stored);
                 let mut found = found.take(MAX_TOUCHED_KEYS + 1 - *touched_keys).peekable();
                 if found.peek().is_none() {

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use lograft_types::Revision;
 
 use super::Store;
-use crate::effect::{Page, Versioned};
+use crate::effect::{Page, VersionedValue};
 use crate::ordered_map::Usage;
 use crate::selection::{KeyRange, Selection, Sort};
 
@@ -27,7 +27,7 @@ impl Store {
     pub fn range<'a>(
         &'a self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a VersionedValue)> + use<'a> {
         let end = range.end.clone();
         let from_start = self.map.range_from(Bound::Included(&range.start));
         let in_range = from_start.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
@@ -40,7 +40,7 @@ impl Store {
         &'a self,
         known: Revision,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a VersionedValue)> + use<'a> {
         let end = range.end.clone();
         let newer = self.map.range_since(Bound::Included(&range.start), known.next());
         let in_range = newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
@@ -52,7 +52,7 @@ impl Store {
     fn range_reversed<'a>(
         &'a self,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a Versioned)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a VersionedValue)> + use<'a> {
         let start = range.start.clone();
         let from_end = self.map.reversed_before(range.end.as_deref());
         let in_range = from_end.take_while(move |(key, _)| *key >= &start[..]);
@@ -61,7 +61,7 @@ impl Store {
 
     /// The first keys of a selection, or their count. Without values, only the keys count towards the limit on bytes.
     pub fn page(&self, selection: &Selection) -> Page {
-        let is_selected = |(_, stored): &(&[u8], &Versioned)| selection.has(stored);
+        let is_selected = |(_, stored): &(&[u8], &VersionedValue)| selection.has(stored);
         let found = || self.range(&selection.range).filter(is_selected);
         if selection.is_plain_count() {
             return Page { count: Some(self.usage(&selection.range).keys), ..Page::default() };
@@ -69,7 +69,7 @@ impl Store {
         if selection.count_only {
             return Page { count: Some(found().count() as u64), ..Page::default() };
         }
-        let place: fn(&Versioned) -> u64 = match selection.sort {
+        let place: fn(&VersionedValue) -> u64 = match selection.sort {
             Sort::Key if selection.reverse => {
                 return selection.page(self.range_reversed(&selection.range).filter(is_selected));
             }

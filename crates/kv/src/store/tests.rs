@@ -30,8 +30,8 @@ fn only_if(command: Command, revision: u64) -> Command {
     }
 }
 
-fn versioned(value: &str, create: u64, modified: u64, version: u64) -> Versioned {
-    Versioned {
+fn versioned(value: &str, create: u64, modified: u64, version: u64) -> VersionedValue {
+    VersionedValue {
         value: bytes(value),
         create_revision: Revision::new(create),
         mod_revision: Revision::new(modified),

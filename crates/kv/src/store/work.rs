@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Store;
 use crate::command::Command;
 use crate::selection::KeyRange;
-use crate::txn::{Compare, Compared, MAX_TOUCHED_KEYS, Op, Txn};
+use crate::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
 
 /// To compare so many bytes of a value takes as long as to pass over a key.
 const COMPARED_BYTES: usize = 4096;
@@ -33,8 +33,8 @@ impl Txn {
     /// How much work it may be, in keys, without a look at the store.
     pub fn most_work(&self) -> usize {
         let compared = |compare: &Compare| match compare.keys {
-            Compared::Key(_) => 1,
-            Compared::Prefix(_) => MAX_TOUCHED_KEYS,
+            CompareTarget::Key(_) => 1,
+            CompareTarget::Prefix(_) => MAX_TOUCHED_KEYS,
         };
         let done = |operation: &Op| match operation {
             Op::DeleteRange { .. } => MAX_TOUCHED_KEYS,
@@ -89,8 +89,8 @@ impl Store {
             // To compare long values costs more than to pass over a key.
             let weight = 1 + compare.size_bytes() / COMPARED_BYTES;
             let keys = match &compare.keys {
-                Compared::Key(_) => 1,
-                Compared::Prefix(prefix) => count(&KeyRange::prefix(prefix), most / weight + 1),
+                CompareTarget::Key(_) => 1,
+                CompareTarget::Prefix(prefix) => count(&KeyRange::prefix(prefix), most / weight + 1),
             };
             touched += weight * keys;
             if touched >= most {

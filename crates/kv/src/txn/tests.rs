@@ -33,7 +33,7 @@ fn delete_prefix(prefix: &str) -> Op {
 
 fn is(key: &str, value: &str) -> Compare {
     Compare {
-        keys: Compared::Key(bytes(key)),
+        keys: CompareTarget::Key(bytes(key)),
         result: Ordering::Equal,
         operand: Operand::Value(bytes(value)),
     }
@@ -58,7 +58,7 @@ fn all_changes_have_one_revision_and_later_operations_see_earlier_ones() {
     let outcome = run(&mut store, Txn { compare: vec![is("a", "1")], success, ..Txn::default() });
     let stored = |value: &str, modified, version| {
         let (create_revision, mod_revision) = (Revision::new(2), Revision::new(modified));
-        Versioned { value: bytes(value), create_revision, mod_revision, version, lease: LeaseId::NONE }
+        VersionedValue { value: bytes(value), create_revision, mod_revision, version, lease: LeaseId::NONE }
             .of(&bytes("a"))
     };
     let effects = vec![
@@ -103,14 +103,14 @@ fn pitfall_110_everything_is_compared_before_anything_is_done() {
 #[test]
 fn a_missing_key_has_numbers_of_zero_and_no_value() {
     let store = store();
-    let compare = |keys: &Compared, result, operand: Operand| {
+    let compare = |keys: &CompareTarget, result, operand: Operand| {
         let compare = Compare { keys: keys.clone(), result, operand };
         match store.read(None, &Txn { compare: vec![compare], ..Txn::default() }) {
             Effect::Txn(effect) => effect.succeeded,
             other => panic!("{other:?}"),
         }
     };
-    let missing = [Compared::Key(bytes("c")), Compared::Prefix(bytes("c"))];
+    let missing = [CompareTarget::Key(bytes("c")), CompareTarget::Prefix(bytes("c"))];
     for keys in &missing {
         assert!(compare(keys, Ordering::Equal, Operand::Version(0)));
         assert!(compare(keys, Ordering::Equal, Operand::CreateRevision(Revision::new(0))));
@@ -118,9 +118,9 @@ fn a_missing_key_has_numbers_of_zero_and_no_value() {
         assert!(!compare(keys, Ordering::Equal, Operand::Value(Bytes::new())));
         assert!(!compare(keys, Ordering::NotEqual, Operand::Value(bytes("x"))));
     }
-    let all = Compared::Prefix(bytes("b/"));
+    let all = CompareTarget::Prefix(bytes("b/"));
     assert!(compare(&all, Ordering::Equal, Operand::Value(bytes("x"))), "every key is compared");
-    assert!(!compare(&Compared::Prefix(Bytes::new()), Ordering::Equal, Operand::Value(bytes("x"))));
+    assert!(!compare(&CompareTarget::Prefix(Bytes::new()), Ordering::Equal, Operand::Value(bytes("x"))));
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_transaction_that_would_remove_too_many_keys_changes_nothing() {
     assert_eq!(run(&mut store, remove()).effect, Effect::Refused(Refusal::TooLarge));
     assert_eq!(store.state_hash(), before);
     let everywhere = |prefix: &&str| Compare {
-        keys: Compared::Prefix(bytes(prefix)),
+        keys: CompareTarget::Prefix(bytes(prefix)),
         result: Ordering::Equal,
         operand: Operand::Version(1),
     };

@@ -19,7 +19,7 @@ struct Bench {
 /// Someone who keeps a copy of the keys that they watch.
 struct Client {
     watcher: Watcher,
-    copy: BTreeMap<Bytes, Versioned>,
+    copy: BTreeMap<Bytes, VersionedValue>,
 }
 
 impl Bench {
@@ -52,10 +52,10 @@ impl Bench {
     /// The next news of a watcher, from the window if that reaches back far enough.
     fn news(&self, watcher: &mut Watcher, max_bytes: usize) -> Option<ChangeBatch> {
         match watcher.read(&self.window, max_bytes) {
-            Reading::ChangeBatch(news) => Some(news),
-            Reading::Nothing | Reading::Early(_) => None,
-            Reading::Behind => watcher.catch_up(&self.store, max_bytes),
-            Reading::Unfinished => self.news(watcher, max_bytes),
+            WindowRead::ChangeBatch(news) => Some(news),
+            WindowRead::Nothing | WindowRead::Early(_) => None,
+            WindowRead::Behind => watcher.catch_up(&self.store, max_bytes),
+            WindowRead::Unfinished => self.news(watcher, max_bytes),
         }
     }
 }
@@ -214,7 +214,7 @@ fn a_difference_that_broke_off_goes_on_without_older_changes() {
     // Its window reaches back to revision 1, and would tell of a=2.
     let mut moved = Watcher::new(KeyRange::default(), Position::parse("1-5").unwrap());
     for value in histories {
-        assert_eq!(moved.read(&behind.window, 1000), Reading::Early(Revision::new(5)));
+        assert_eq!(moved.read(&behind.window, 1000), WindowRead::Early(Revision::new(5)));
         assert_eq!(moved.catch_up(&behind.store, 1000), None);
         behind.set(&value[..1], value);
     }
@@ -340,7 +340,7 @@ fn what_is_left_of_many_changes_says_where_they_were() {
         [("a/1", true), ("b", false), ("m/", false), ("y", false), ("z/", true), ("zz", false)]
     {
         let reading = watcher(prefix, known).read(&bench.window, 1000);
-        let expected = if is_concerned { Reading::Behind } else { Reading::Nothing };
+        let expected = if is_concerned { WindowRead::Behind } else { WindowRead::Nothing };
         assert_eq!(reading, expected, "{prefix}");
     }
 }
@@ -354,7 +354,7 @@ fn a_long_look_into_the_window_is_taken_in_steps() {
     bench.set("a", "");
     let mut watcher = watcher("a", 1);
     for _ in 0..2 {
-        assert_eq!(watcher.read(&bench.window, 1000), Reading::Unfinished);
+        assert_eq!(watcher.read(&bench.window, 1000), WindowRead::Unfinished);
     }
     assert_eq!(told(&bench.news(&mut watcher, 1000).unwrap()), ["a=2002"]);
 }

@@ -23,11 +23,11 @@ const TAIL_BYTES: u64 = 4096;
 #[derive(Debug)]
 pub struct DatabaseFile<O: Os> {
     path: PathBuf,
-    opened: Arc<Opened<O::File>>,
+    opened: Arc<OpenFile<O::File>>,
 }
 
 #[derive(Debug)]
-struct Opened<F> {
+struct OpenFile<F> {
     file: F,
     id: SnapshotId,
     header: DatabaseHeader,
@@ -76,7 +76,7 @@ impl<O: Os> DatabaseFile<O> {
         cluster: Option<ClusterId>,
     ) -> Result<Self, DatabaseError> {
         let file = os.open(place).map_err(DatabaseError::io("open", path))?;
-        let opened = Opened::check(path, file)?;
+        let opened = OpenFile::check(path, file)?;
         match cluster {
             Some(expected) if expected != opened.header.cluster => {
                 Err(DatabaseError::Foreign { path: path.to_owned(), found: opened.header.cluster, expected })
@@ -211,7 +211,7 @@ impl<O: Os> Clone for DatabaseFile<O> {
     }
 }
 
-impl<F: ReadFile> Opened<F> {
+impl<F: ReadFile> OpenFile<F> {
     /// Checks the frame of a file.
     fn check(path: &Path, file: F) -> Result<Self, DatabaseError> {
         let frame = Frame { path, file: &file };

@@ -14,7 +14,7 @@ use super::{
 use crate::error::LogError;
 use crate::reader::Index;
 use crate::record::RecordKind;
-use crate::recovery::{self, Found, Repair, Tail, ZEROS};
+use crate::recovery::{self, Repair, Scan, Tail, ZEROS};
 use crate::segment::{Preparation, PreparedSegment, SegmentSize, is_temporary, segment_path};
 use crate::state::State;
 
@@ -88,7 +88,7 @@ impl<O: Os> Log<O> {
         dir: &Path,
         identity: Identity,
         options: LogOptions,
-        found: Found<O::File>,
+        found: Scan<O::File>,
         tail: Tail,
     ) -> Result<(Self, Option<Repair>), LogError> {
         let (prepared, unfinished) = take_prepared(&os, dir, &found)?;
@@ -125,7 +125,7 @@ impl<O: Os> Log<O> {
         dir: &Path,
         identity: Identity,
         options: LogOptions,
-        found: &Found<O::File>,
+        found: &Scan<O::File>,
     ) -> Result<(Self, Option<Repair>), LogError> {
         let (mut prepared, unfinished) = take_prepared(&os, dir, found)?;
         if !prepared.is_empty() {
@@ -207,7 +207,7 @@ pub struct ExaminedLog<O: Os> {
     identity: Identity,
     options: LogOptions,
     database: EntryId,
-    found: Found<O::File>,
+    found: Scan<O::File>,
 }
 
 impl<O: Os> FreshLog<O> {
@@ -247,7 +247,7 @@ impl<O: Os> ExaminedLog<O> {
 fn take_prepared<O: Os>(
     os: &O,
     dir: &Path,
-    found: &Found<O::File>,
+    found: &Scan<O::File>,
 ) -> Result<(Vec<PreparedSegment<O>>, Option<Repair>), LogError> {
     let mut segments = Vec::new();
     let mut first_cut = None;

@@ -187,7 +187,7 @@ fn pitfall_84_the_vote_is_in_the_newest_segment() {
     let bytes = os.contents(&active).unwrap();
     let seed = log.active.header.seed;
     let decoded = Record::decode(&bytes[4096..], FIRST_RECORD, seed);
-    let record::Decoded::Record { record, .. } = decoded else { panic!("a segment begins with a record") };
+    let record::RecordRead::Record { record, .. } = decoded else { panic!("a segment begins with a record") };
     let start = SegmentStart::decode(record.payload).unwrap();
     assert!(start.prev_segment > 0);
     assert_eq!(start.hard_state, hard_state(5, 3));

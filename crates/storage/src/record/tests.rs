@@ -43,12 +43,12 @@ proptest! {
         prop_assert_eq!(bytes.len() % ALIGNMENT, 0);
         bytes.extend_from_slice(&rest);
         match Record::decode(&bytes, 4096, seed) {
-            Decoded::Record { record: read, .. } => prop_assert_eq!(read, record),
+            RecordRead::Record { record: read, .. } => prop_assert_eq!(read, record),
             other => prop_assert!(false, "{:?}", other),
         }
         // Another segment's record is not valid, nor is one whose `durable` exceeds its own offset.
-        prop_assert_eq!(Record::decode(&bytes, 4096, seed ^ 1), Decoded::Broken);
-        prop_assert_eq!(Record::decode(&bytes, 4088, seed), Decoded::Broken);
+        prop_assert_eq!(Record::decode(&bytes, 4096, seed ^ 1), RecordRead::Broken);
+        prop_assert_eq!(Record::decode(&bytes, 4088, seed), RecordRead::Broken);
     }
 
     #[test]
@@ -57,7 +57,7 @@ proptest! {
         offset in any::<u64>(),
         seed in any::<u32>(),
     ) {
-        prop_assert_eq!(Record::decode(&bytes, offset, seed), Decoded::Broken);
+        prop_assert_eq!(Record::decode(&bytes, offset, seed), RecordRead::Broken);
     }
 }
 
@@ -75,7 +75,7 @@ fn a_flip_of_any_bit_of_a_record_is_noticed() {
     for bit in 0..(HEADER_BYTES + record.payload.len()) * 8 {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert_eq!(Record::decode(&flipped, 8192, 11), Decoded::Broken, "bit {bit}");
+        assert_eq!(Record::decode(&flipped, 8192, 11), RecordRead::Broken, "bit {bit}");
     }
 }
 
@@ -84,13 +84,13 @@ fn a_length_beyond_the_bytes_is_no_record() {
     let mut bytes = vec![0; 64];
     bytes[8..12].copy_from_slice(&u32::MAX.to_le_bytes());
     bytes[12] = 3;
-    assert_eq!(Record::decode(&bytes, 0, 0), Decoded::Broken);
+    assert_eq!(Record::decode(&bytes, 0, 0), RecordRead::Broken);
 }
 
 #[test]
 fn zeros_are_no_record_whatever_the_seed() {
     for seed in 0..1000 {
-        assert_eq!(Record::decode(&[0; 40], 0, seed), Decoded::Broken);
+        assert_eq!(Record::decode(&[0; 40], 0, seed), RecordRead::Broken);
     }
 }
 

@@ -11,14 +11,14 @@ use std::path::Path;
 
 use lograft_types::EntryId;
 
-use super::Found;
+use super::Scan;
 use crate::error::LogError;
 
 /// Fits what was found to the database file. `database` is the last entry that the file covers.
 ///
 /// # Errors
 /// [`LogError::Gap`] and [`LogError::Contradiction`].
-pub(super) fn fit<F>(found: &mut Found<F>, dir: &Path, database: EntryId) -> Result<(), LogError> {
+pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, database: EntryId) -> Result<(), LogError> {
     let state = &found.state;
     let (start, last) = (state.start(), state.last());
     if database.index < start.index {
@@ -44,7 +44,7 @@ pub(super) fn fit<F>(found: &mut Found<F>, dir: &Path, database: EntryId) -> Res
 }
 
 /// Settles where the log begins: at a place whose term is known.
-fn begin_after<F>(found: &mut Found<F>, known: Option<EntryId>) {
+fn begin_after<F>(found: &mut Scan<F>, known: Option<EntryId>) {
     let start = found.state.start();
     let log_start = match (known, start.term) {
         (Some(known), _) => known,

@@ -24,7 +24,7 @@ fn two_segments(letter: u8) -> MemOs {
 fn offsets(os: &MemOs, id: u64) -> Vec<u64> {
     let image = load(os, dir(), id, Some(IDENTITY)).unwrap();
     let mut offsets = vec![FIRST_RECORD];
-    while let Decoded::Record { record, .. } = image.decode(*offsets.last().unwrap()) {
+    while let RecordRead::Record { record, .. } = image.decode(*offsets.last().unwrap()) {
         offsets.push(offsets.last().unwrap() + record.size_bytes());
     }
     offsets
@@ -317,7 +317,7 @@ fn pitfall_66_a_whole_record_with_a_number_that_no_log_reaches_is_damage() {
         let os = two_segments(b'a');
         let last = offsets(&os, 2).into_iter().rev().nth(1).unwrap();
         let image = load(&os, dir(), 2, Some(IDENTITY)).unwrap();
-        let Decoded::Record { record, crc } = image.decode(last) else { panic!("a record") };
+        let RecordRead::Record { record, crc } = image.decode(last) else { panic!("a record") };
         let payload: &[u8] = if kind == RecordKind::HardState { &[0; 8] } else { b"" };
         let behind = last + record.size_bytes();
         let forged = Record { kind, prev_crc: crc, index, term, durable: last, payload };

@@ -10,7 +10,7 @@ use tokio::time::{self, MissedTickBehavior};
 use crate::client::{Client, Error, Options, TlsFiles};
 use crate::proto::v1;
 
-use lograft_cli::news::{News, Seen};
+use lograft_cli::events::{EventReporter, Observation};
 
 use super::child::Event;
 use super::plan::Plan;
@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     let clients: Vec<Client> =
         plan.nodes.iter().filter_map(|node| client(plan.endpoint(node), plan.client_tls())).collect();
-    let mut news = News::new(plan.nodes.iter().map(|node| node.name.clone()).collect());
+    let mut news = EventReporter::new(plan.nodes.iter().map(|node| node.name.clone()).collect());
     let mut ready = false;
     let mut interval = time::interval(EVERY);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -41,8 +41,8 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
         if statuses.iter().any(is_denied) {
             continue;
         }
-        let seen: Vec<Option<Seen>> =
-            statuses.into_iter().map(|status| status.ok().map(Seen::from)).collect();
+        let seen: Vec<Option<Observation>> =
+            statuses.into_iter().map(|status| status.ok().map(Observation::from)).collect();
         for line in news.observe(&seen) {
             if events.send(Event::News(line)).await.is_err() {
                 return;

@@ -6,7 +6,7 @@ use super::render::leader_name;
 
 /// What a node says about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct Observation {
     term: u64,
     /// The node says that it leads.
     leads: bool,
@@ -15,7 +15,7 @@ pub struct Seen {
     disk_full: bool,
 }
 
-impl From<v1::StatusResponse> for Seen {
+impl From<v1::StatusResponse> for Observation {
     fn from(status: v1::StatusResponse) -> Self {
         Self {
             term: status.header.as_ref().map_or(0, |header| header.term),
@@ -27,7 +27,7 @@ impl From<v1::StatusResponse> for Seen {
 }
 
 /// Finds changes by comparing each observation with the previous one.
-pub struct News {
+pub struct EventReporter {
     names: Vec<String>,
     /// Whether each node answered when it was last asked.
     answers: Vec<bool>,
@@ -38,7 +38,7 @@ pub struct News {
     leaderless: bool,
 }
 
-impl News {
+impl EventReporter {
     pub fn new(names: Vec<String>) -> Self {
         let nothing = vec![false; names.len()];
         Self { names, answers: nothing.clone(), disk_full: nothing, leader: None, leaderless: false }
@@ -53,7 +53,7 @@ impl News {
     }
 
     /// What has changed since the last time, in words.
-    pub fn observe(&mut self, seen: &[Option<Seen>]) -> Vec<String> {
+    pub fn observe(&mut self, seen: &[Option<Observation>]) -> Vec<String> {
         let mut lines = Vec::new();
         for (node, seen) in seen.iter().enumerate().take(self.names.len()) {
             let name = &self.names[node];
@@ -75,7 +75,7 @@ impl News {
     }
 
     /// Only a leader of the latest term counts: one of an earlier term does not know yet that it has been replaced.
-    fn observe_leader(&mut self, seen: &[Option<Seen>]) -> Option<String> {
+    fn observe_leader(&mut self, seen: &[Option<Observation>]) -> Option<String> {
         let answers = || seen.iter().zip(&self.names).filter_map(|(seen, name)| Some((seen.as_ref()?, name)));
         let latest = answers().map(|(seen, _)| seen.term).max().unwrap_or(0);
         let leads = answers().filter(|(seen, _)| seen.leads && seen.term == latest).map(|(_, name)| name);
@@ -107,16 +107,16 @@ impl News {
 mod tests {
     use super::*;
 
-    fn news() -> News {
-        News::new(["n1", "n2", "n3"].map(str::to_owned).to_vec())
+    fn news() -> EventReporter {
+        EventReporter::new(["n1", "n2", "n3"].map(str::to_owned).to_vec())
     }
 
-    fn follower(term: u64, leader: Option<&str>) -> Option<Seen> {
-        Some(Seen { term, leads: false, leader: leader.map(str::to_owned), disk_full: false })
+    fn follower(term: u64, leader: Option<&str>) -> Option<Observation> {
+        Some(Observation { term, leads: false, leader: leader.map(str::to_owned), disk_full: false })
     }
 
-    fn leader(term: u64, name: &str) -> Option<Seen> {
-        Some(Seen { term, leads: true, leader: Some(name.to_owned()), disk_full: false })
+    fn leader(term: u64, name: &str) -> Option<Observation> {
+        Some(Observation { term, leads: true, leader: Some(name.to_owned()), disk_full: false })
     }
 
     #[test]
