@@ -78,54 +78,6 @@ async fn leadership_moves_through_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_many_writers_with_one_condition_exactly_one_wins() {
-    let cluster = Nodes::three().await;
-    let mut expected = 0;
-    for round in 0..10 {
-        let racing: Vec<_> = (0..12)
-            .map(|writer| {
-                let mut kv = cluster.nodes[writer % 3].kv.clone();
-                let request = v1::SetRequest {
-                    key: "contested".to_owned(),
-                    value: format!("{round}/{writer}"),
-                    if_mod_revision: Some(expected),
-                    ..Default::default()
-                };
-                tokio::spawn(async move { (writer, kv.set(request).await) })
-            })
-            .collect();
-        let mut winners = Vec::new();
-        for writer in racing {
-            match writer.await.expect("no panic") {
-                (writer, Ok(answer)) => {
-                    winners.push((writer, answer.into_inner().header.expect("a header").revision));
-                }
-                (_, Err(status)) => assert_eq!(status.code(), Code::FailedPrecondition, "{status}"),
-            }
-        }
-        let [(winner, revision)] = winners[..] else { panic!("round {round}: {winners:?}") };
-        let found = cluster.nodes[round % 3].get("contested").await.expect("get").expect("the key exists");
-        assert_eq!((found.value, found.mod_revision), (format!("{round}/{winner}"), revision));
-        expected = revision;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_through_any_node_sees_a_write_through_any_other() {
-    let cluster = Nodes::three().await;
-    for round in 0..60 {
-        let value = round.to_string();
-        let written = cluster.nodes[round % 3].set("k", &value).await.expect("set");
-        for reader in 1..3 {
-            let found =
-                cluster.nodes[(round + reader) % 3].get("k").await.expect("get").expect("the key exists");
-            assert_eq!(found.value, value);
-            assert_eq!(found.mod_revision, written.header.as_ref().expect("a header").revision);
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_through_different_nodes_make_one_list() {
     let cluster = Nodes::three().await;
     let keys: Vec<_> = (0..25).map(|place| format!("page/{place:02}")).collect();

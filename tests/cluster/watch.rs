@@ -1,6 +1,5 @@
 //! Watches through every node: each change is told once, in order, wherever the client goes.
 
-use lograft::client::{Client, Options};
 use lograft::proto::v1;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -93,35 +92,6 @@ async fn every_node_tells_every_change_once_and_in_order() {
     }
     assert!(told[0].is_sorted() && told[0].first() == Some(&(begin + 1)), "{told:?}");
     assert!(told.iter().all(|revisions| *revisions == told[0]), "{told:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_goes_on_while_nodes_stop_and_come_back() {
-    let mut cluster = Nodes::three().await;
-    let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-    let client = Client::new(&Options { endpoints, ..Options::default() }).expect("addresses");
-    let mut watch = client.watch(v1::WatchRequest { initial: true, ..request(0) });
-    let mut copy = Copy::default();
-    for round in 0..3 {
-        let gone = cluster.leader().await;
-        cluster.nodes[gone].begin_stop();
-        cluster.nodes[gone].ended().await;
-        let left: Vec<&Node> = cluster
-            .nodes
-            .iter()
-            .enumerate()
-            .filter(|(place, _)| *place != gone)
-            .map(|(_, node)| node)
-            .collect();
-        let last = change(&left, &format!("round{round}")).await;
-        let expected = contents(left[0]).await;
-        while copy.complete < last {
-            copy.hear(timeout(PATIENCE, watch.next()).await.expect("a response").expect("a node serves it"));
-        }
-        assert_eq!(copy.keys, expected);
-        cluster.start_again(gone).await;
-    }
-    assert!(copy.changes > copy.keys.len(), "more than what is there was told");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -16,8 +16,8 @@ fn run(arguments: &[&str]) -> String {
 }
 
 fn pass(workload: &str) {
-    let said = run(&[workload, "--seeds", "2", "--jobs", "1", "--plain"]);
-    assert!(said.contains(": 2 seeds, ") && said.contains(" 0 failed\n"), "{said}");
+    let said = run(&[workload, "--seeds", "4", "--jobs", "1", "--plain"]);
+    assert!(said.contains(": 4 seeds, ") && said.contains(" 0 failed\n"), "{said}");
 }
 
 #[test]
