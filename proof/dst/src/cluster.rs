@@ -419,7 +419,7 @@ impl Cluster {
         }
         for at in 0..self.nodes.len() {
             if self.runs(at) && self.simulation.disk(&self.data_dir(at)).has_stopped() {
-                *self.faults.struck.entry(Fault::CutAtChange).or_default() += 1;
+                self.faults.count(if self.status(at).is_none() { Fault::CutStart } else { Fault::PowerCut });
                 self.kill(at, false);
                 let pause = Duration::from_millis(self.chance.between(100, RESTART_MS));
                 self.start_after(at, pause);

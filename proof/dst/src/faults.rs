@@ -23,10 +23,8 @@ const FULL_BYTES: u64 = 300 << 10;
 pub enum Fault {
     /// A node loses its power: pages that were not flushed are lost or torn.
     PowerCut,
-    /// A node is to lose its power at a change of its disk while it starts, or soon after.
+    /// A node loses its power at a change of its disk while it starts. If it serves by then, that counts as a power cut.
     CutStart,
-    /// That change has come, before anything was repaired. It has no number of its own.
-    CutAtChange,
     /// All nodes lose their power.
     Blackout,
     /// A process ends at once.
@@ -82,7 +80,7 @@ pub struct Faults {
     pub only: Option<BTreeSet<u64>>,
     /// How many were due.
     pub due: u64,
-    /// How many of each kind have struck.
+    /// How many of each kind have struck something: not a node that was down already, for example.
     pub struck: BTreeMap<Fault, u64>,
     /// When links and disks are repaired.
     pub repaired_at: Option<Duration>,
@@ -91,13 +89,26 @@ pub struct Faults {
 impl Faults {
     /// A fault is due at this machine. Returns whether it strikes.
     pub fn strikes(&mut self, fault: Fault, at: &str) -> bool {
-        self.due += 1;
-        let strikes = self.only.as_ref().is_none_or(|only| only.contains(&self.due));
+        let strikes = self.is_chosen(fault, at);
         if strikes {
-            tracing::warn!("fault {}: {fault:?} at {at}", self.due);
-            *self.struck.entry(fault).or_default() += 1;
+            self.count(fault);
         }
         strikes
+    }
+
+    /// The same for a fault that may miss. The caller counts it if it does not.
+    pub fn is_chosen(&mut self, fault: Fault, at: &str) -> bool {
+        self.due += 1;
+        let is_chosen = self.only.as_ref().is_none_or(|only| only.contains(&self.due));
+        if is_chosen {
+            tracing::warn!("fault {}: {fault:?} at {at}", self.due);
+        }
+        is_chosen
+    }
+
+    /// A fault has struck.
+    pub fn count(&mut self, fault: Fault) {
+        *self.struck.entry(fault).or_default() += 1;
     }
 }
 
@@ -109,8 +120,13 @@ impl Cluster {
         let (fault, all) = (chance.pick(&Fault::TRANSIENT), self.all());
         let (any, aims) = (chance.pick(&all), chance.percent(30));
         let node = self.leader().filter(|_| aims).unwrap_or(any);
-        if !self.faults.strikes(fault, &self.nodes[node].name) {
+        if !self.faults.is_chosen(fault, &self.nodes[node].name) {
             return;
+        }
+        let needs_peers = matches!(fault, Fault::OneWayCut | Fault::Partition | Fault::Handover);
+        if self.runs(node) && (all.len() > 1 || !needs_peers) {
+            // The cut of the start counts when its moment has come.
+            self.faults.count(if fault == Fault::CutStart { Fault::PowerCut } else { fault });
         }
         let (machine, away) = (self.nodes[node].machine, Duration::from_millis(chance.below(AWAY_MS)));
         let broken = Duration::from_millis(chance.below(BROKEN_MS));
@@ -161,7 +177,6 @@ impl Cluster {
             Fault::LostDisk | Fault::OldDirectory | Fault::WrongAddress | Fault::Move => {
                 unreachable!("it needs an operator")
             }
-            Fault::CutAtChange => unreachable!("a start sets it, and the disk strikes"),
         }
     }
 

@@ -82,7 +82,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
 /// Now and then, power fails while a node makes its directory.
 fn cut_first_start(cluster: &mut Cluster, node: usize, chance: &mut Chance) {
     let changes = chance.below(START_CHANGES);
-    if chance.percent(30) && cluster.faults.strikes(Fault::CutStart, &cluster.nodes[node].name) {
+    if chance.percent(30) && cluster.faults.is_chosen(Fault::CutStart, &cluster.nodes[node].name) {
         cluster.cut_power_after(node, changes);
     }
 }

@@ -116,12 +116,11 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         return true;
     };
     say(&format!("{}, seed {}: {violation}", scenario.workload.name(), scenario.seed));
-    let struck: u64 = run.faults.values().sum();
-    let scenario = if is_plain || struck == 0 {
+    let scenario = if is_plain || run.due == 0 {
         scenario.clone()
     } else {
-        say(&format!("looking for the fewest of its {struck} faults with which it fails"));
-        let shortest = scenario.shortened(struck, |shorter| shorter.play_apart().violation.is_some());
+        say(&format!("looking for the fewest of its {} faults with which it fails", run.due));
+        let shortest = scenario.shortened(run.due, |shorter| shorter.play_apart().violation.is_some());
         say(&format!("with those: {}", shortest.play_apart().violation.unwrap_or_default()));
         shortest
     };

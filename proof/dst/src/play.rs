@@ -87,7 +87,9 @@ pub struct Summary {
     pub judged: u64,
     /// Faults that have struck.
     pub faults: BTreeMap<Fault, u64>,
-    /// The rare branches that were taken, in a build that counts them.
+    /// The number of the last fault that was due.
+    pub due: u64,
+    /// The rare branches that were taken.
     pub marks: BTreeSet<String>,
 }
 
@@ -116,6 +118,7 @@ impl Scenario {
                 judged: judged.clone().unwrap_or(0),
                 violation: judged.err().map(|violation| violation.0),
                 faults: cluster.faults.struck.clone(),
+                due: cluster.faults.due,
                 marks: reached.map(|(mark, _)| format!("{mark:?}")).collect(),
             };
             // The process ends now. What the nodes would do on their way out is no part of the run.
@@ -162,11 +165,11 @@ impl Scenario {
         arguments
     }
 
-    /// Leaves out as many of its `struck` faults as it can while it still `fails`: all, halves, quarters, and so on.
+    /// Leaves out as many of its `due` faults as it can while it still `fails`: all, halves, quarters, and so on.
     #[must_use]
-    pub fn shortened(&self, struck: u64, mut fails: impl FnMut(&Self) -> bool) -> Self {
+    pub fn shortened(&self, due: u64, mut fails: impl FnMut(&Self) -> bool) -> Self {
         let with = |faults: &[u64]| Self { faults: Some(faults.iter().copied().collect()), ..self.clone() };
-        let mut kept: Vec<u64> = (1..=struck).collect();
+        let mut kept: Vec<u64> = (1..=due).collect();
         let mut part = kept.len();
         while part > 0 {
             let mut at = 0;
