@@ -269,6 +269,9 @@ impl RealSegment {
                 "another file has taken its place"
             }
             Err(Errno::NOENT) if self.file.is_removed()? => "it was removed",
+            Err(Errno::NOENT) if self.path.parent().is_some_and(Path::exists) => {
+                "a directory without it has taken the place of its own"
+            }
             Ok(_) | Err(_) => return Ok(()),
         };
         Err(io::Error::other(format!(

@@ -143,14 +143,18 @@ fn a_level_that_cannot_be_made_durable_is_refused() {
 
 #[test]
 fn a_flush_fails_if_the_next_start_would_not_find_it() {
-    let dir = tempfile::tempdir().unwrap();
-    let (path, moved) = (dir.path().join("segment"), dir.path().join("moved"));
-    RealOs.prepare(&path, b"", 4096).unwrap();
-    let mut segment = RealOs.map(&path).unwrap();
-    fs::rename(&path, &moved).unwrap();
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, moved) = (temporary.path().join("data"), temporary.path().join("moved"));
+    fs::create_dir(&dir).unwrap();
+    RealOs.prepare(&dir.join("segment"), b"", 4096).unwrap();
+    let mut segment = RealOs.map(&dir.join("segment")).unwrap();
+    fs::rename(&dir, &moved).unwrap();
     segment.flush().expect("it can be put back");
-    fs::copy(&moved, &path).unwrap();
-    assert!(segment.flush().unwrap_err().to_string().starts_with("another file has taken its place"));
-    [&path, &moved].into_iter().for_each(|path| fs::remove_file(path).unwrap());
-    assert!(segment.flush().unwrap_err().to_string().starts_with("it was removed"));
+    let mut failure = || segment.flush().unwrap_err().to_string();
+    fs::create_dir(&dir).unwrap();
+    assert!(failure().starts_with("a directory without it has taken the place"));
+    fs::copy(moved.join("segment"), dir.join("segment")).unwrap();
+    assert!(failure().starts_with("another file has taken its place"));
+    [&dir, &moved].into_iter().for_each(|dir| fs::remove_dir_all(dir).unwrap());
+    assert!(failure().starts_with("it was removed"));
 }
