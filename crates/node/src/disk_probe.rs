@@ -2,7 +2,8 @@
 //!
 //! A member whose disk hangs answers heartbeats, and lacks nothing while the cluster is idle. If a change made it necessary
 //! for a majority, the joint configuration could not be committed, and neither could anything after it. So the leader first
-//! appends an entry that changes nothing. The change begins once majorities of the old and the new voters have flushed that.
+//! appends an entry that changes nothing. The change begins once a majority of the new voters has flushed that.
+//! The old voters have no such limit: every write needs them already, and a slow one may be what the change removes.
 //!
 //! Caveat: a disk that fails after the probe stops the change like any voter that fails in the middle of one.
 
@@ -12,7 +13,6 @@ use lograft_raft::Configuration;
 use lograft_types::{EntryId, NodeId, level};
 
 use crate::cluster_view::ClusterView;
-use crate::pending::WaiterId;
 
 /// A voter has so many election timeouts to flush the probe. After one, a node calls its own disk stuck.
 const PATIENCE_TIMEOUTS: u64 = 2;
@@ -22,7 +22,7 @@ const PATIENCE_TIMEOUTS: u64 = 2;
 pub(crate) enum ProbeResult {
     /// The change may begin.
     Passed,
-    /// No probe was appended since the change was asked for.
+    /// No probe was appended since the change is wanted.
     Due,
     /// Too few have flushed the probe so far.
     Open,
@@ -30,31 +30,23 @@ pub(crate) enum ProbeResult {
     Failed(BTreeSet<NodeId>),
 }
 
-/// The latest probe of this node.
+/// An entry that changes nothing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct DiskProbe {
     pub(crate) entry: EntryId,
     pub(crate) appended_ms: u64,
-    /// It was appended after this request had arrived, and so after all earlier ones.
-    pub(crate) after: WaiterId,
 }
 
-/// On a leader: judges the joint configuration that a request asks for.
-pub(crate) fn judge(
-    probe: Option<DiskProbe>,
-    view: ClusterView<'_>,
-    request: WaiterId,
-    next: &Configuration,
-) -> ProbeResult {
+/// On a leader: judges a joint configuration. `probe`: the latest one since the change is wanted.
+pub(crate) fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
     // Older members know no command that changes nothing.
     if next.outgoing() == Some(next.incoming()) || view.latest().feature_level < level::WATCH {
         return ProbeResult::Passed;
     }
-    let Some(probe) = probe.filter(|probe| probe.entry.term == view.raft.term() && request <= probe.after)
-    else {
+    let Some(probe) = probe.filter(|probe| probe.entry.term == view.raft.term()) else {
         return ProbeResult::Due;
     };
-    match view.raft.is_durable_for(next, probe.entry.index) {
+    match view.raft.is_durable_for(&next.without_outgoing(), probe.entry.index) {
         Ok(()) => ProbeResult::Passed,
         Err(_) if view.now_ms < probe.appended_ms + PATIENCE_TIMEOUTS * view.config.election_timeout_ms() => {
             ProbeResult::Open

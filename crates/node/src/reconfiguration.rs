@@ -52,7 +52,10 @@ pub(crate) struct Reconfiguration {
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
-    probe: Option<DiskProbe>,
+    /// The latest probe for requests. It came after this one, and so after all earlier ones.
+    request_probe: Option<(WaiterId, DiskProbe)>,
+    /// The probe for the promotion that is due.
+    promotion_probe: Option<DiskProbe>,
 }
 
 impl Reconfiguration {
@@ -62,7 +65,8 @@ impl Reconfiguration {
             caught_up_ticks: BTreeMap::new(),
             raised_in: None,
             role_since_ms: 0,
-            probe: None,
+            request_probe: None,
+            promotion_probe: None,
         }
     }
 
@@ -155,19 +159,34 @@ impl Reconfiguration {
         Ok(Plan::Change(next))
     }
 
-    /// Whether the disks are known to work that a request needs for this joint configuration.
+    /// Whether the disks are known to work that this joint configuration needs. `request`: who asks for it; `None`: it is a
+    /// promotion that is due. One that has its result begins anew.
     pub(crate) fn probe_result(
-        &self,
+        &mut self,
         view: ClusterView<'_>,
-        request: WaiterId,
+        request: Option<WaiterId>,
         next: &Membership,
     ) -> ProbeResult {
-        disk_probe::judge(self.probe, view, request, &configuration(next))
+        let probe = match request {
+            Some(request) => {
+                self.request_probe.filter(|(after, _)| request <= *after).map(|(_, probe)| probe)
+            }
+            None => self.promotion_probe,
+        };
+        let result = disk_probe::judge(probe, view, &configuration(next));
+        if request.is_none() && matches!(result, ProbeResult::Passed | ProbeResult::Failed(_)) {
+            self.caught_up_ticks.clear();
+            self.promotion_probe = None;
+        }
+        result
     }
 
-    /// A probe was appended.
-    pub(crate) const fn probed(&mut self, probe: DiskProbe) {
-        self.probe = Some(probe);
+    /// A probe was appended for this request, or for a promotion.
+    pub(crate) const fn probed(&mut self, request: Option<WaiterId>, probe: DiskProbe) {
+        match request {
+            Some(request) => self.request_probe = Some((request, probe)),
+            None => self.promotion_probe = Some(probe),
+        }
     }
 
     /// Makes one change to `next`. Returns whether it has any effect.
@@ -271,12 +290,14 @@ impl Reconfiguration {
     }
 
     /// A tick has passed: once a learner has been caught up for long enough, it gets its vote, together with all others
-    /// that have caught up. Returns the configuration to append.
+    /// that have caught up. Returns the configuration that is due for that.
     pub(crate) fn promotion(
         &mut self,
         view: ClusterView<'_>,
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
+        // It counts only as long as the promotion stays due.
+        let probe = self.promotion_probe.take();
         if !view.raft.takes_changes() {
             self.caught_up_ticks.clear();
             return None;
@@ -307,8 +328,7 @@ impl Reconfiguration {
                 && missing_for(view, &membership).is_none()
                 && has_credit_for(&membership)
             {
-                mark!(PromotedByItself);
-                self.caught_up_ticks.clear();
+                self.promotion_probe = probe;
                 return Some(membership);
             }
         }

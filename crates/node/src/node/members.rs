@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use lograft_kv::Command;
 use lograft_raft::{HandoverRefusal, Input};
-use lograft_types::{EntryId, LogIndex, Membership};
+use lograft_types::{EntryId, LogIndex, Membership, mark};
 
 use super::Node;
 use super::step::StepPayloads;
@@ -41,7 +41,10 @@ impl Node {
     /// A tick has passed: gives the learners that have caught up their votes.
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
         let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
-        if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for) {
+        if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
+            && self.probe_disks(None, &membership, effects) == ProbeResult::Passed
+        {
+            mark!(PromotedByItself);
             self.configure(membership, effects);
         }
     }
@@ -113,24 +116,32 @@ impl Node {
     /// Appends the joint configuration that a request asks for, once the disks are known to work that it needs. Until then, the
     /// request stays parked.
     fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
-        let entry = EntryId::new(self.raft.term(), membership.index);
-        match self.reconfiguration.probe_result(view!(self), waiter, &membership) {
+        match self.probe_disks(Some(waiter), &membership, effects) {
             ProbeResult::Passed => {
-                self.pending.proposed(waiter, entry);
+                self.pending.proposed(waiter, EntryId::new(self.raft.term(), membership.index));
                 self.configure(membership, effects);
             }
-            ProbeResult::Due => {
-                if self.propose_own([Command::NOTHING], effects) == 1 {
-                    let appended_ms = self.pending.now_ms();
-                    self.reconfiguration.probed(DiskProbe { entry, appended_ms, after: waiter });
-                }
-            }
-            ProbeResult::Open => {}
+            ProbeResult::Due | ProbeResult::Open => {}
             ProbeResult::Failed(missing) => {
                 let why = reconfiguration::no_majority(view!(self), missing);
                 self.fail(waiter, RequestError::NotChanged(why), effects);
             }
         }
+    }
+
+    /// Whether a joint configuration may be appended, for a request or for a promotion. Appends a probe if one is due.
+    fn probe_disks(
+        &mut self,
+        request: Option<WaiterId>,
+        next: &Membership,
+        effects: &mut Effects,
+    ) -> ProbeResult {
+        let result = self.reconfiguration.probe_result(view!(self), request, next);
+        if result == ProbeResult::Due && self.propose_own([Command::NOTHING], effects) == 1 {
+            let probe = DiskProbe { entry: self.raft.last(), appended_ms: self.pending.now_ms() };
+            self.reconfiguration.probed(request, probe);
+        }
+        result
     }
 
     /// There was nothing to change, and this node has led since then. Answers the request, unless something else has changed

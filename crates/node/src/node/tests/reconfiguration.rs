@@ -132,6 +132,37 @@ fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
 }
 
 #[test]
+fn a_voter_that_is_needed_and_slow_can_be_removed() {
+    let mut bench = leading();
+    bench.ask(change(vec![remove("n2"), remove("n3")]));
+    flush_probe(&mut bench, &[]);
+    assert!(appended(&bench).last().is_some_and(Membership::is_joint), "only n1 stays");
+}
+
+#[test]
+fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need() {
+    let mut bench = alone();
+    let pin = MemberChange::Pin { name: "n2".to_owned(), incarnation: 7, feature_level: level::CURRENT };
+    for step in [add("n2", "http://n2:1"), pin] {
+        bench.ask(change(vec![step]));
+        (0..2).for_each(|_| everybody_has_it(&mut bench));
+    }
+    let n2 = bench.node.memberships.latest().learners[0];
+    bench.conflict(n2, EntryId::ORIGIN);
+    bench.acknowledge_everything(n2);
+    let pass = |bench: &mut Bench, answer: fn(&mut Bench, NodeId)| {
+        for _ in 0..80 {
+            bench.ticks(10);
+            bench.persist();
+            answer(bench, n2);
+        }
+        bench.node.memberships.latest().voters.len()
+    };
+    assert_eq!(pass(&mut bench, Bench::acknowledge_heartbeat), 1);
+    assert_eq!(pass(&mut bench, Bench::acknowledge_everything), 2);
+}
+
+#[test]
 fn a_voter_is_not_replaced_beside_one_whose_disk_is_full() {
     let mut bench = leading();
     bench.full_peers = vec![N3];
@@ -381,6 +412,7 @@ fn members_that_have_caught_up_get_their_votes_together() {
     let pass = |bench: &mut Bench, ticks: u32, answering: &[NodeId]| {
         for _ in 0..ticks / 10 {
             bench.ticks(10);
+            bench.persist();
             for &id in [N2, N3].iter().chain(answering) {
                 bench.acknowledge_everything(id);
             }
@@ -410,6 +442,7 @@ fn no_vote_is_added_by_itself_while_it_could_cost_the_majority() {
     let pass = |bench: &mut Bench, answering: &[NodeId]| {
         for _ in 0..40 {
             bench.ticks(10);
+            bench.persist();
             answering.iter().for_each(|&id| bench.acknowledge_everything(id));
         }
     };
