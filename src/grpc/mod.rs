@@ -21,7 +21,7 @@ pub use cluster::ClusterService;
 pub use health::HealthService;
 pub use kv::KvService;
 pub use lease::LeaseService;
-pub(crate) use refusal::ErrorLayer;
+pub(crate) use refusal::ErrorService;
 
 /// Whether the request is a gRPC request.
 pub(crate) fn is_grpc<B>(request: &Request<B>) -> bool {

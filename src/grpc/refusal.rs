@@ -25,16 +25,16 @@ use crate::api::ApiError;
 
 /// A gRPC service with better errors.
 #[derive(Clone, Debug)]
-pub(crate) struct ErrorLayer<S>(pub(crate) S);
+pub(crate) struct ErrorService<S>(pub(crate) S);
 
 /// A call on its way, and what it calls.
-pub(crate) struct ErrorLayerFuture<F> {
+pub(crate) struct ErrorServiceFuture<F> {
     /// `None`: it is no call of gRPC.
     call: Option<F>,
     uri: http::Uri,
 }
 
-impl<F, E> Future for ErrorLayerFuture<F>
+impl<F, E> Future for ErrorServiceFuture<F>
 where
     F: Future<Output = Result<http::Response<Body>, E>> + Unpin,
 {
@@ -47,13 +47,13 @@ where
     }
 }
 
-impl<S> Service<http::Request<Body>> for ErrorLayer<S>
+impl<S> Service<http::Request<Body>> for ErrorService<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Future: Unpin>,
 {
     type Response = http::Response<Body>;
     type Error = S::Error;
-    type Future = ErrorLayerFuture<S::Future>;
+    type Future = ErrorServiceFuture<S::Future>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.0.poll_ready(context)
@@ -62,11 +62,11 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let uri = request.uri().clone();
         let call = is_grpc(&request).then(|| self.0.call(request));
-        ErrorLayerFuture { call, uri }
+        ErrorServiceFuture { call, uri }
     }
 }
 
-impl<S: NamedService> NamedService for ErrorLayer<S> {
+impl<S: NamedService> NamedService for ErrorService<S> {
     const NAME: &'static str = S::NAME;
 }
 

@@ -87,7 +87,7 @@ pub enum JoinResult {
     /// One of the first members of a new cluster. By name, what the others have said about themselves.
     Founder(BTreeMap<String, FounderInfo>),
     /// A member that the cluster has waited for.
-    Joined(Admission),
+    Joined(JoinedMember),
 }
 
 /// What one of the first members says about itself.
@@ -112,7 +112,7 @@ pub struct Caller {
 
 /// A member of a cluster that exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Admission {
+pub struct JoinedMember {
     /// The cluster, and the node in it.
     pub identity: Identity,
     /// The entry that added the node.
@@ -143,7 +143,7 @@ enum JoinAnswer {
         own: FounderInfo,
         known: BTreeMap<String, FounderInfo>,
     },
-    Joined(Admission),
+    Joined(JoinedMember),
     /// Why not, and the member that has this node's name.
     Refused(String, NodeId),
     /// It did not answer, or its answer settles nothing: ask again.
@@ -329,7 +329,7 @@ impl Newcomer {
                         name: member.name,
                         peer_urls: member.peer_urls,
                     });
-                    JoinAnswer::Joined(Admission {
+                    JoinAnswer::Joined(JoinedMember {
                         identity: Identity { cluster, node: NodeId::new(response.node_id) },
                         added_index: LogIndex::new(response.added_index),
                         members: members.collect(),

@@ -21,9 +21,9 @@ use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::api::ApiError;
 use crate::client::HttpUrl;
 use crate::config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
-use crate::grpc::ErrorLayer;
+use crate::grpc::ErrorService;
 use crate::peer::Dialer;
-use crate::peer::join::{Admission, FounderInfo, JoinResult, MAX_CALLERS, Newcomer, NewcomerService};
+use crate::peer::join::{FounderInfo, JoinResult, JoinedMember, MAX_CALLERS, Newcomer, NewcomerService};
 use crate::proto::v1::raft_server::RaftServer;
 use crate::server::systemd;
 
@@ -202,7 +202,7 @@ pub(super) async fn become_member(
         is_restored,
         callers,
     };
-    let routes = Routes::new(ErrorLayer(RaftServer::new(service))).into_axum_router();
+    let routes = Routes::new(ErrorService(RaftServer::new(service))).into_axum_router();
     let names = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
     let (awaited, missing) = watch::channel(names);
     let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
@@ -234,7 +234,7 @@ fn member_meta(
             let why = "its cluster exists already: a node that joins it needs an empty directory";
             return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
         }
-        JoinResult::Joined(Admission {
+        JoinResult::Joined(JoinedMember {
             identity: Identity { cluster, node },
             added_index,
             members,

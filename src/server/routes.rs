@@ -16,7 +16,7 @@ use tonic_reflection::server::Builder;
 
 use crate::actor::NodeHandle;
 use crate::api::{Api, ApiError};
-use crate::grpc::{self, AuthService, ClusterService, ErrorLayer, HealthService, KvService, LeaseService};
+use crate::grpc::{self, AuthService, ClusterService, ErrorService, HealthService, KvService, LeaseService};
 use crate::http;
 use crate::proto::DESCRIPTOR_SET;
 use crate::proto::v1::auth_server::AuthServer;
@@ -65,10 +65,10 @@ pub(crate) fn client_router(api: Api) -> Router {
     });
     REFLECTED
         .clone()
-        .add_service(ErrorLayer(kv))
-        .add_service(ErrorLayer(auth))
-        .add_service(ErrorLayer(lease))
-        .add_service(ErrorLayer(cluster))
+        .add_service(ErrorService(kv))
+        .add_service(ErrorService(auth))
+        .add_service(ErrorService(lease))
+        .add_service(ErrorService(cluster))
         .add_service(health(HealthService::of_clients(api.handle().clone())))
         .into_axum_router()
         .fallback(move |request: Request<axum::body::Body>| for_http(api.clone(), request))
@@ -122,8 +122,10 @@ pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Router {
 /// The peer port: `raft` (the service `lograft.v1.Raft`), health and reflection.
 pub(crate) fn peer_router(handle: NodeHandle, raft: impl GrpcService<Future: Unpin>) -> Router {
     static REFLECTED: LazyLock<Routes> = LazyLock::new(|| reflection(&["lograft.v1.Raft"]));
-    let routes =
-        REFLECTED.clone().add_service(ErrorLayer(raft)).add_service(health(HealthService::of_peers(handle)));
+    let routes = REFLECTED
+        .clone()
+        .add_service(ErrorService(raft))
+        .add_service(health(HealthService::of_peers(handle)));
     routes.into_axum_router().fallback(for_clients).with_state(())
 }
 
@@ -136,8 +138,8 @@ async fn for_clients(request: Request<axum::body::Body>) -> axum::response::Resp
     (StatusCode::NOT_FOUND, message + "\n").into_response()
 }
 
-fn health(service: HealthService) -> ErrorLayer<HealthServer<HealthService>> {
-    ErrorLayer(HealthServer::new(service).max_decoding_message_size(MAX_NAME_REQUEST_BYTES))
+fn health(service: HealthService) -> ErrorService<HealthServer<HealthService>> {
+    ErrorService(HealthServer::new(service).max_decoding_message_size(MAX_NAME_REQUEST_BYTES))
 }
 
 /// Reflection for `services`, health and itself, both in v1 and in the v1alpha that older tools use.
@@ -163,5 +165,5 @@ fn reflection(services: &[&str]) -> Routes {
     let v1 = builder().build_v1().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
     let v1alpha =
         builder().build_v1alpha().expect(compiled).max_decoding_message_size(MAX_NAME_REQUEST_BYTES);
-    Routes::new(ErrorLayer(v1)).add_service(ErrorLayer(v1alpha))
+    Routes::new(ErrorService(v1)).add_service(ErrorService(v1alpha))
 }

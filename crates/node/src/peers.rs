@@ -95,7 +95,7 @@ impl Process {
 
 /// A process that was refused, because it runs with a copy of a member's data directory.
 #[derive(Debug)]
-struct DirectoryCopy {
+struct RefusedProcess {
     introduction: Introduction,
     refused_ms: u64,
 }
@@ -107,7 +107,7 @@ pub(crate) struct Peers {
     /// The processes to which this node has links.
     links: BTreeMap<NodeId, Process>,
     /// The last copy of each node's directory.
-    copies: BTreeMap<NodeId, DirectoryCopy>,
+    copies: BTreeMap<NodeId, RefusedProcess>,
 
     /// Counts the handshakes.
     handshakes: u64,
@@ -228,7 +228,7 @@ impl Peers {
     pub(crate) fn remember_copy(&mut self, id: NodeId, introduction: Introduction, now_ms: u64) {
         if introduction.is_fit() {
             self.copies.retain(|_, copy| now_ms < copy.refused_ms + COPY_MS);
-            self.copies.insert(id, DirectoryCopy { introduction, refused_ms: now_ms });
+            self.copies.insert(id, RefusedProcess { introduction, refused_ms: now_ms });
         }
     }
 

@@ -187,7 +187,7 @@ fn whoever_restores_a_backup_beside_a_running_cluster_hears_the_harmless_advice_
 fn who_lets_a_node_in_counts_more_than_a_member_that_lags() {
     let refused = ("n1".to_owned(), JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)));
     let silent = ("n2".to_owned(), JoinAnswer::Nothing("it does not answer".to_owned()));
-    let joined = Admission {
+    let joined = JoinedMember {
         identity: Identity { cluster: CLUSTER, node: NodeId::new(4) },
         added_index: LogIndex::new(9),
         members: members(),
