@@ -268,9 +268,9 @@ impl Actor {
         self.carry_out(last, Instant::now());
         let Self { log, reports, removed, .. } = self;
         blocking(move || log.shutdown()).await;
-        match reports.borrow().failed.clone() {
+        match HaltReason::of_log(&reports.borrow()) {
             None => removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed),
-            Some(why) => ActorEnd::Halted(HaltReason::LogFailed(why)),
+            Some(reason) => ActorEnd::Halted(reason),
         }
     }
 

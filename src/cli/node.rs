@@ -61,9 +61,9 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             );
             Err(gone_for_good(&why).into())
         }
-        ActorEnd::Halted(reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_))) => {
-            Err(gone_for_good(&reason).into())
-        }
+        ActorEnd::Halted(
+            reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_) | HaltReason::DirectoryLost(_)),
+        ) => Err(gone_for_good(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }
 }

@@ -26,6 +26,25 @@ fn flip_bit(path: &Path, offset: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_directory_is_swapped_acknowledges_nothing_more_and_must_not_be_restarted() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    node.set("before", "kept").await.expect("acknowledged");
+    let original = node.data_dir.with_extension("original");
+    fs::rename(&node.data_dir, &original).expect("the directory is there");
+    fs::create_dir(&node.data_dir).expect("its place is free");
+    node.set("after", "would be lost").await.expect_err("the next start would not find it");
+    assert_eq!(node.wait().code(), Some(6));
+    let said = fs::read_to_string(node.log_path()).expect("a log");
+    assert!(said.contains("put the original one back"), "{said}");
+
+    fs::remove_dir_all(&node.data_dir).expect("it is there");
+    fs::rename(&original, &node.data_dir).expect("its place is free");
+    node.start();
+    node.eventually_gets("before", |value| value == Some("kept")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pitfall_68_a_flipped_bit_in_the_middle_refuses_the_start() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];

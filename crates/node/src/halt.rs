@@ -1,6 +1,7 @@
 //! Why a node stops by itself.
 
 use lograft_raft::Halt;
+use lograft_storage::LogReport;
 use lograft_types::{EntryId, LogIndex};
 
 use crate::stale_directory::DiskWatermark;
@@ -66,4 +67,19 @@ pub enum HaltReason {
     /// The log could not be written or flushed. What it holds is uncertain until recovery has read it.
     #[error("the log failed: {0}: nothing more is acknowledged; repair the disk and start the node again")]
     LogFailed(String),
+    /// The data directory was removed while the node ran, or another one was put in its place. A start with what is there now
+    /// could serve an older state, or found a new cluster.
+    #[error(
+        "the data directory was removed or replaced while the node ran ({0}): put the original one back before you start the \
+         node again; if it is lost, see \"A data directory is gone\" in OPERATIONS.md"
+    )]
+    DirectoryLost(String),
+}
+
+impl HaltReason {
+    /// Why the node must stop, if its log has failed.
+    pub fn of_log(report: &LogReport) -> Option<Self> {
+        let why = report.failed.clone()?;
+        Some(if report.is_directory_lost { Self::DirectoryLost(why) } else { Self::LogFailed(why) })
+    }
 }

@@ -213,6 +213,7 @@ pub trait Segment: Debug + Send + 'static {
     ///
     /// # Errors
     /// Any I/O error. After one, nothing is known about any byte written since the last flush.
+    /// [`io::ErrorKind::StaleNetworkFileHandle`]: the file was removed, or its path leads somewhere else now.
     fn flush(&mut self) -> io::Result<()>;
 }
 

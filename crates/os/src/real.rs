@@ -274,9 +274,7 @@ impl RealSegment {
             }
             Ok(_) | Err(_) => return Ok(()),
         };
-        Err(io::Error::other(format!(
-            "{what} while the node ran, so writes to it would be lost: never replace or remove the files of a running node"
-        )))
+        Err(io::Error::new(io::ErrorKind::StaleNetworkFileHandle, what))
     }
 }
 

@@ -161,6 +161,11 @@ pub enum ReadError {
 }
 
 impl LogError {
+    /// Whether a flush has found that the next start would not find the segment: see [`lograft_os::Segment::flush`].
+    pub(super) fn is_directory_lost(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::StaleNetworkFileHandle)
+    }
+
     /// For `map_err`: a disk error, with what was tried and on which file.
     pub(super) fn io(action: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();

@@ -59,6 +59,8 @@ pub struct LogReport {
     /// The log is closed after this failure, and nothing handed in after `persisted` may be promised: the
     /// process must end.
     pub failed: Option<String>,
+    /// The failure is that the log's directory was removed, or another one was put in its place.
+    pub is_directory_lost: bool,
 }
 
 impl LogReport {
@@ -289,7 +291,10 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     fn run(mut self) {
         self.report(None);
         if let Err(error) = self.work() {
-            self.report(Some(error.to_string()));
+            (self.on_report)(LogReport {
+                is_directory_lost: error.is_directory_lost(),
+                ..self.state(Some(error.to_string()))
+            });
             // Nothing is touched any more: the owner ends the process.
         }
         if let Some(Preparer { jobs, thread }) = self.preparer.take() {
@@ -410,8 +415,12 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     }
 
     fn report(&mut self, failed: Option<String>) {
-        let took = std::mem::take(&mut self.took);
-        (self.on_report)(LogReport { persisted: self.persisted, took, failed, ..LogReport::of(&self.log) });
+        (self.on_report)(self.state(failed));
+        self.took = Default::default();
+    }
+
+    fn state(&self, failed: Option<String>) -> LogReport {
+        LogReport { persisted: self.persisted, took: self.took, failed, ..LogReport::of(&self.log) }
     }
 }
 

@@ -132,8 +132,8 @@ impl Node {
     }
 
     pub(super) fn on_log(&mut self, report: &LogReport, effects: &mut Effects) {
-        if let Some(why) = &report.failed {
-            effects.halt = Some(HaltReason::LogFailed(why.clone()));
+        if let Some(reason) = HaltReason::of_log(report) {
+            effects.halt = Some(reason);
             return;
         }
         self.credit.reported(report);
