@@ -517,8 +517,8 @@ impl Api {
         noted.map_err(|error| ApiError::not_noted(&error))
     }
 
-    /// Who acts, for the audit log: the user by these rights, or else by those that this node knows. While rights are not
-    /// checked, a certificate names somebody all the same.
+    /// Who acts, for the audit log: the user by these rights, or else by those that this node knows. A certificate names
+    /// somebody who is no user, too, and whoever shows a token that names nobody.
     fn acting(&self, guard: Option<&Access>) -> Option<String> {
         let caller = Caller::current()?;
         let known = self.handle.feed().guard();
@@ -529,7 +529,7 @@ impl Api {
         });
         user.or_else(|| match &caller {
             Caller::Certified(name) => Some(name.to_string()),
-            Caller::Token(_) | Caller::Unusable(_) => None,
+            Caller::Token(_) | Caller::Unusable(_) => Audit::certified_name(),
         })
     }
 

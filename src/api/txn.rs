@@ -135,6 +135,9 @@ impl Api {
         let guard = store.guard().map(AsRef::as_ref);
         self.permit(guard, |access, user| access.lacks_for_txn(user, &txn, level::RIGHTS))?;
         let user = self.user(guard)?;
+        if let Some(lease) = txn.if_lease {
+            self.note_foreign_lease(&store, lease, None);
+        }
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
         let effect = self.search(cost_bytes, until, move || store.read(user.as_deref(), &txn)).await?;
         self.room_for(effect.size_bytes(), until).await?;

@@ -41,8 +41,17 @@ const MAX_REFUSED_KEYS: usize = 4;
 const OMITTED_TOLD_AFTER: Duration = Duration::from_secs(10);
 
 tokio::task_local! {
-    /// The method and the path of the request that is being served.
-    static ASKED: Option<String>;
+    /// The request that is being served.
+    static REQUEST: Option<AuditedRequest>;
+}
+
+/// What the port knows of a request.
+#[derive(Debug)]
+pub(crate) struct AuditedRequest {
+    /// Its method and its path.
+    pub(crate) line: String,
+    /// The certificate of its connection. It names somebody, whatever the request's headers say.
+    pub(crate) certificate: Option<Arc<Certificate>>,
 }
 
 /// The file. It may be renamed, removed, or copied and emptied at any time: the next line is in the file of its name.
@@ -134,9 +143,19 @@ impl Audit {
         })
     }
 
-    /// Runs `serve` with this as what is asked for: the method and the path.
-    pub(crate) fn scope<F: Future>(asked: Option<String>, serve: F) -> impl Future<Output = F::Output> {
-        ASKED.scope(asked, serve)
+    /// Runs `serve` with this as the request that is being served.
+    pub(crate) fn scope<F: Future>(
+        request: Option<AuditedRequest>,
+        serve: F,
+    ) -> impl Future<Output = F::Output> {
+        REQUEST.scope(request, serve)
+    }
+
+    /// The common name in the certificate of the request that is being served.
+    pub(crate) fn certified_name() -> Option<String> {
+        let name = REQUEST
+            .try_with(|request| Some(request.as_ref()?.certificate.as_ref()?.common_name()?.to_owned()));
+        name.ok().flatten()
     }
 
     /// How many lines are missing.
@@ -160,7 +179,7 @@ impl Audit {
 
     /// Notes that the rights have refused the request that is being served. `change`: what it would have changed.
     pub(crate) fn refused(self: &Arc<Self>, from: Option<IpAddr>, user: Option<String>, change: Option<Act>) {
-        let of = ASKED.try_with(Clone::clone).ok().flatten();
+        let of = REQUEST.try_with(|request| Some(request.as_ref()?.line.clone())).ok().flatten();
         let act = Act { user, change: "refused", of, ..change.unwrap_or_default() }.shortened();
         let mut refusals = self.refusals();
         let own = refusals.entry(act.user.clone()).or_default();
@@ -580,7 +599,8 @@ mod tests {
         let path = dir.path().join("audit");
         let audit = Arc::new(Audit::open(&path, false).unwrap());
         for number in 0..10_000 {
-            let asked = Some(format!("GET /v1/kv/{}", number % 2000));
+            let asked =
+                Some(AuditedRequest { line: format!("GET /v1/kv/{}", number % 2000), certificate: None });
             Audit::scope(asked, async { audit.refused(None, Some("ann".to_owned()), None) }).await;
         }
         assert!((1..100).contains(&lines(&path)), "{}", lines(&path));

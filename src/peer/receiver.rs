@@ -89,6 +89,7 @@ struct Stream<'a> {
     receiver: &'a Receiver,
     requests: Streaming<v1::InstallSnapshotRequest>,
     answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    proof: Proof,
     envelope: Envelope,
     install: InstallRequest,
     turn: u64,
@@ -128,9 +129,7 @@ impl Receiver {
     ) -> Result<(), Status> {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
         let (envelope, install) = self.read(&first).await?;
-        if let Err(refusal) = proof.check(envelope.from).await {
-            return Err(self.refuse(&refusal).await);
-        }
+        self.prove(&mut proof, envelope).await?;
         // The node checks the envelope and the numbers before anything else.
         let asked = PeerRequest::Install(install.clone());
         match self.actor.call(envelope, asked).await.map_err(gone)? {
@@ -145,7 +144,7 @@ impl Receiver {
             return Err(Status::invalid_argument(message));
         }
         let turn = self.take_turn(install.term)?;
-        let mut stream = Stream { receiver: self, requests, answers, envelope, install, turn };
+        let mut stream = Stream { receiver: self, requests, answers, proof, envelope, install, turn };
         let result = stream.run(first).await;
         if let Err(status) = &result {
             let (peer, index) = (stream.envelope.from, stream.install.file.last.index.get());
@@ -160,6 +159,14 @@ impl Receiver {
     async fn read(&self, message: &v1::InstallSnapshotRequest) -> Result<(Envelope, InstallRequest), Status> {
         match wire::install_from_wire(message) {
             Ok(read) => Ok(read),
+            Err(refusal) => Err(self.refuse(&refusal).await),
+        }
+    }
+
+    /// Refuses and counts a message from somebody else than it says, or from a member that was removed meanwhile.
+    async fn prove(&self, proof: &mut Proof, envelope: Envelope) -> Result<(), Status> {
+        match proof.check(envelope.from).await {
+            Ok(()) => Ok(()),
             Err(refusal) => Err(self.refuse(&refusal).await),
         }
     }
@@ -231,8 +238,11 @@ impl Stream<'_> {
             }
             let Some(next) = self.next_message().await? else { return Ok(()) };
             self.check(&next).await?;
+            self.receiver.prove(&mut self.proof, self.envelope).await?;
             message = next;
         }
+        // The sender decides how long it takes to read an acknowledgement.
+        self.receiver.prove(&mut self.proof, self.envelope).await?;
         let membership = self.repeating(self.finish(held)).await?;
         info!(%peer, index, bytes, "received a database file");
         let whole = InstallRequest { received: Some(membership), ..self.install.clone() };

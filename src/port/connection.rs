@@ -46,7 +46,7 @@ use crate::api::ApiError;
 use crate::api::caller::Caller;
 use crate::budget::{ConnectionBudget, MAX_HEADER_BYTES, RequestTicket};
 use crate::client::net::{Duplex, Stream};
-use crate::observe::audit::Audit;
+use crate::observe::audit::{Audit, AuditedRequest};
 use crate::observe::traces::Trace;
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
 use crate::{grpc, http};
@@ -378,8 +378,10 @@ impl BudgetedRoutes {
         let measured =
             self.port.metrics.clone().map(|metrics| (metrics, request.uri().clone(), Instant::now()));
         let trace = self.port.metrics.as_ref().and_then(|metrics| metrics.trace(&request));
-        let asked =
-            self.port.audit.as_ref().map(|_| format!("{} {}", request.method(), request.uri().path()));
+        let asked = self.port.audit.as_ref().map(|_| AuditedRequest {
+            line: format!("{} {}", request.method(), request.uri().path()),
+            certificate: self.remote.certificate.clone(),
+        });
         let is_grpc = grpc::is_grpc(&request);
         let (head, body) = request.into_parts();
         let method = is_grpc.then(|| head.uri.path());

@@ -4,7 +4,7 @@ use lograft_node::limits::Limits;
 use tonic::Code;
 
 use super::*;
-use crate::observe::audit::Audit;
+use crate::observe::audit::{Audit, AuditedRequest};
 use crate::proto::v1;
 use crate::scripted_node;
 
@@ -460,12 +460,30 @@ async fn every_act_has_its_user_in_the_audit_log() {
 }
 
 #[tokio::test]
+async fn a_header_that_names_nobody_does_not_hide_the_certificate_from_the_audit_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit");
+    let api = scripted_node::api(Limits::default())
+        .0
+        .with_audit(Some(Arc::new(Audit::open(&path, false).unwrap())));
+    let mut params = rcgen::CertificateParams::default();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "mal");
+    let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let certificate = Some(Arc::new(Certificate::read(signed.der()).unwrap()));
+    let caller = Caller::of(&headers("x"), certificate.as_deref(), true).unwrap();
+    let set = api.set(v1::SetRequest { key: "a".to_owned(), ..Default::default() }, None);
+    Audit::scope(Some(AuditedRequest { line: String::new(), certificate }), caller.scope(set)).await.unwrap();
+    let line = std::fs::read_to_string(&path).unwrap();
+    assert!(line.contains(r#""user":"mal","change":"set""#), "{line}");
+}
+
+#[tokio::test]
 async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let api = guarded().await;
     let grant = v1::GrantRequest { ttl_ms: 1000, id: 8, ..Default::default() };
     named("root").scope(api.grant(grant, None)).await.unwrap();
-    for attempt in ["keep-alive", "ttl", "revoke"] {
+    for attempt in ["keep-alive", "ttl", "fence", "revoke"] {
         for (id, user, lines) in [(6, "ann", 0), (8, "ann", 1), (8, "eyes", 1)] {
             let path = dir.path().join(format!("{attempt} {id} {user}"));
             let api = api.clone().with_audit(Some(Arc::new(Audit::open(&path, false).unwrap())));
@@ -474,6 +492,9 @@ async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
                 match attempt {
                     "keep-alive" => drop(api.keep_alive(v1::KeepAliveRequest { id }, None).await),
                     "ttl" => drop(api.time_to_live(ttl, None).await),
+                    "fence" => {
+                        drop(api.txn(v1::TxnRequest { if_lease: Some(id), ..Default::default() }, None).await)
+                    }
                     _ => drop(api.revoke(v1::RevokeRequest { id }, None).await),
                 }
             };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use lograft_node::limits::Limits;
 use lograft_raft::InstallSnapshotResponse;
 use lograft_storage::database::{SnapshotId, database_path};
-use lograft_types::{EntryId, Identity, LogIndex, NodeId};
+use lograft_types::{EntryId, Identity, LogIndex, Member, NodeId};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
@@ -20,6 +20,7 @@ use crate::proto::v1::raft_client::RaftClient;
 use crate::proto::v1::raft_server::RaftServer;
 use crate::scripted_node;
 use crate::server::routes::peer_router;
+use crate::tls::Certificate;
 
 const IDENTITY: Identity = Identity { cluster: CLUSTER, node: scripted_node::NODE };
 const LEADER: NodeId = NodeId::new(2);
@@ -30,6 +31,7 @@ const CHUNK: u64 = 64 << 10;
 /// A node that receives, and a file for it.
 struct Bench {
     client: RaftClient<Channel>,
+    actor: PeerHandle,
     lane: mpsc::Receiver<PeerEvent>,
     data: tempfile::TempDir,
     stop: watch::Sender<bool>,
@@ -106,6 +108,11 @@ impl Sending {
 
 impl Bench {
     async fn new() -> Self {
+        Self::shown(None).await
+    }
+
+    /// Every stream seems to come with this certificate.
+    async fn shown(certificate: Option<Arc<Certificate>>) -> Self {
         let limits = Limits::default();
         let (handle, _script) = scripted_node::node(limits);
         let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
@@ -113,15 +120,19 @@ impl Bench {
         let data = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(data.path(), CLUSTER);
         let (stop, stopping) = watch::channel(false);
-        let service = RaftService::new(port, handle.clone(), introduction, files, stopping.clone());
+        let service = RaftService::new(port.clone(), handle.clone(), introduction, files, stopping.clone());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let routes = peer_router(handle, RaftServer::new(service));
+        let mut routes = peer_router(handle, RaftServer::new(service));
+        if let Some(certificate) = certificate {
+            routes = routes.layer(axum::Extension(certificate));
+        }
+        let actor = port;
         let port = Port::new(Audience::Peers, routes, &limits, 8, Grace(WAIT));
         let mut stopped = stopping;
         tokio::spawn(serve(listener, port, async move { drop(stopped.wait_for(|stop| *stop).await) }));
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
-        Self { client: RaftClient::new(channel), lane, data, stop }
+        Self { client: RaftClient::new(channel), actor, lane, data, stop }
     }
 
     /// Opens a stream with this message. The node has not been asked yet.
@@ -188,6 +199,19 @@ fn says(to: u64, term: u64, commit: u64, installed: bool) -> PeerResult {
     let response =
         InstallSnapshotResponse { term: Term::new(term), commit: LogIndex::new(commit), installed };
     Ok((NodeId::new(to), raft::Response::InstallSnapshot(response)))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_another_id() {
+    let params = rcgen::CertificateParams::new(["n2".to_owned()]).unwrap();
+    let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    let mut bench = Bench::shown(Some(Arc::new(Certificate::read(signed.der()).unwrap()))).await;
+    bench.actor.knows(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
+    let source = Source::new(300).await;
+    let (mut sending, offset) = bench.wanted(&source, NodeId::new(77), 3).await;
+    bench.actor.knows(Vec::new());
+    sending.send(source.chunk(&sending.announcement, offset)).await;
+    assert_eq!(sending.answer().await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
