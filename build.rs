@@ -16,6 +16,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     let all = protox::compile(OF_CLIENTS.into_iter().chain([OF_PEERS]), ["proto"])?;
     fs::write(out.join("lograft_descriptor.bin"), all.encode_to_vec())?;
+    let of_clients = protox::compile(OF_CLIENTS, ["proto"])?;
+    let services = of_clients.file.iter().flat_map(|file| &file.service);
+    let methods = services.flat_map(|service| {
+        service.method.iter().map(|method| format!("{}/{}", service.name(), method.name()))
+    });
+    fs::write(out.join("methods.rs"), format!("{:?}", methods.collect::<Vec<_>>()))?;
     let servers = out.join("servers");
     fs::create_dir_all(&servers)?;
     tonic_build::configure()
@@ -24,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .extern_path(".lograft.v1", "::lograft_client::v1")
         // Those who watch share what a node tells them.
         .extern_path(".lograft.v1.WatchResponse", "crate::proto::EncodedWatchResponse")
-        .compile_fds(protox::compile(OF_CLIENTS, ["proto"])?)?;
+        .compile_fds(of_clients)?;
     // Commands and log payloads are shared, not copied: bytes fields become `bytes::Bytes`.
     tonic_build::configure().bytes(".lograft.v1").compile_fds(protox::compile([OF_PEERS], ["proto"])?)?;
     Ok(())

@@ -37,4 +37,7 @@ pub struct EncodedWatchResponse {
 /// The compiled protos, for server reflection.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lograft_descriptor.bin"));
 
+/// The methods of the client port, such as `Kv/Set`.
+pub(crate) const METHODS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
 pub use lograft_client::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};

@@ -373,14 +373,14 @@ async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
 async fn other_methods_and_paths_say_what_is_there() {
     let edge = Edge::new();
     for (path, allowed) in [
-        ("/v1/kv/k", "GET, HEAD, PUT, DELETE"),
+        ("/v1/kv/k", super::Resource::Key.allowed()),
         ("/v1/kv", "GET, HEAD, DELETE"),
         ("/v1/status", "GET, HEAD"),
         ("/livez", "GET, HEAD"),
         ("/v1/backup", "GET"),
     ] {
-        let answer = edge.send("POST", path, "").await;
-        answer.assert_error(405, "UNIMPLEMENTED", &format!("POST is not allowed here, only {allowed}"));
+        let answer = edge.send("PATCH", path, "").await;
+        answer.assert_error(405, "UNIMPLEMENTED", &format!("PATCH is not allowed here, only {allowed}"));
         assert_eq!(answer.header(ALLOW.as_str()), allowed);
     }
     assert_eq!(edge.send("PUT", "/v1/kv", "v").await.status(), 405);

@@ -16,6 +16,7 @@ use tracing::warn;
 use crate::actor::Batch;
 use crate::observe::rate_limited_log::RateLimitedLog;
 use crate::observe::traces::{TRACEPARENT, Trace, Traces};
+use crate::proto::METHODS;
 use prometheus::{
     Counter, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
     IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
@@ -63,32 +64,8 @@ impl Stage {
     }
 }
 
-/// The methods that are told apart. Everything else is `other`, so that nobody can add labels.
-const METHODS: [&str; 23] = [
-    "Kv/Get",
-    "Kv/Set",
-    "Kv/Delete",
-    "Kv/List",
-    "Kv/DeleteRange",
-    "Kv/Txn",
-    "Kv/Watch",
-    "Lease/Grant",
-    "Lease/Revoke",
-    "Lease/KeepAlive",
-    "Lease/TimeToLive",
-    "Lease/List",
-    "Cluster/Status",
-    "Cluster/Backup",
-    "Cluster/Snapshot",
-    "Cluster/TransferLeadership",
-    "Cluster/MemberChange",
-    "Cluster/MemberList",
-    "Auth/Show",
-    "Auth/Change",
-    "health",
-    "http",
-    "other",
-];
+/// What is told apart beside [`METHODS`]. Everything else is `other`, so that nobody can add labels.
+const OTHER_METHODS: [&str; 3] = ["health", "http", "other"];
 
 /// What one number of the status is called.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
@@ -198,7 +175,7 @@ impl Metrics {
         Self {
             stages: Stage::ALL.map(|stage| stages.with_label_values(&[stage.as_str()])),
             recent: Mutex::default(),
-            methods: METHODS.into_iter().map(method).collect(),
+            methods: METHODS.iter().copied().chain(OTHER_METHODS).map(method).collect(),
             round_trips: registered(&registry, round_trips),
             leader_changes: registered(
                 &registry,

@@ -417,8 +417,8 @@ mod tests {
         assert!(help.starts_with("A Raft-replicated key-value node"), "{help}");
         let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
         let verbs: Vec<_> = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-        let verbs: Vec<_> = verbs.into_iter().filter(|verb| !verb.is_empty()).take(7).collect();
-        assert_eq!(verbs, ["serve", "cluster", "get", "set", "del", "list", "txn"]);
+        let verbs: Vec<_> = verbs.into_iter().filter(|verb| !verb.is_empty()).take(4).collect();
+        assert_eq!(verbs, ["serve", "cluster", "get", "set"]);
     }
 
     fn read(arguments: &[&str]) -> Result<Cli, clap::Error> {

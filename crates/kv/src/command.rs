@@ -3,7 +3,7 @@
 //! The JSON encoding is in `json.rs`.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision, level};
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
@@ -113,6 +113,23 @@ impl Command {
         match self {
             Self::By(signer, command) => (Some(signer), command),
             command => (None, command),
+        }
+    }
+
+    /// The feature level that every member must have for this command; 0: any.
+    pub fn needed_level(&self) -> u32 {
+        match self {
+            Self::Set { .. } | Self::Delete { .. } => 0,
+            Self::Txn(txn) if txn.has_leases() => level::LEASE,
+            Self::Txn(_) => level::TXN,
+            Self::Forget { .. } => level::WATCH,
+            Self::Grant { label: Some(_), .. } => level::RIGHTS,
+            Self::Grant { .. } | Self::Revoke { .. } | Self::Checkpoint(_) => level::LEASE,
+            Self::Once(_, command) => command.needed_level().max(level::LEASE),
+            Self::Access(change) => change.needed_level().max(level::ACCESS),
+            Self::By(Signer::User(_), command) => command.needed_level().max(level::ACCESS),
+            Self::By(Signer::Token { .. }, command) => command.needed_level().max(level::RIGHTS),
+            Self::Bump { .. } => level::RESTORE,
         }
     }
 

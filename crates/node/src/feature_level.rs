@@ -3,8 +3,7 @@
 //! Newer kinds of entries and messages need a higher feature level. The cluster's level rises once every member has
 //! announced the higher one, even if some are down now. From then on, members with a lower level are refused.
 
-use lograft_kv::{Command, Signer};
-use lograft_types::level;
+use lograft_kv::Command;
 
 use crate::cluster_view::ClusterView;
 use crate::request::RequestError;
@@ -14,7 +13,7 @@ use crate::request::RequestError;
 /// # Errors
 /// [`RequestError::NotUnderstood`].
 pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<(), RequestError> {
-    let needed = needed_level(command);
+    let needed = command.needed_level();
     if needed == 0 {
         return Ok(());
     }
@@ -27,21 +26,4 @@ pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<()
     // Once every member has announced the level, the leader soon raises that of the cluster.
     let members = if names.is_empty() { "every member".to_owned() } else { names.join(", ") };
     Err(RequestError::NotUnderstood { members })
-}
-
-/// The feature level that every member must have for this command; 0: any.
-fn needed_level(command: &Command) -> u32 {
-    match command {
-        Command::Set { .. } | Command::Delete { .. } => 0,
-        Command::Txn(txn) if txn.has_leases() => level::LEASE,
-        Command::Txn(_) => level::TXN,
-        Command::Forget { .. } => level::WATCH,
-        Command::Grant { label: Some(_), .. } => level::RIGHTS,
-        Command::Grant { .. } | Command::Revoke { .. } | Command::Checkpoint(_) => level::LEASE,
-        Command::Once(_, command) => needed_level(command).max(level::LEASE),
-        Command::Access(change) => change.needed_level().max(level::ACCESS),
-        Command::By(Signer::User(_), command) => needed_level(command).max(level::ACCESS),
-        Command::By(Signer::Token { .. }, command) => needed_level(command).max(level::RIGHTS),
-        Command::Bump { .. } => level::RESTORE,
-    }
 }

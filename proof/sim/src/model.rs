@@ -410,7 +410,11 @@ impl<'m> Trial<'m> {
             create_revision: prev.as_ref().map_or(self.next, |prev| prev.create_revision),
             mod_revision: self.next,
             version: prev.as_ref().map_or(1, |prev| prev.version + 1),
-            lease: if let Attachment::To(lease) = lease { lease } else { LeaseId::NONE },
+            lease: match lease {
+                Attachment::None => LeaseId::NONE,
+                Attachment::Kept => prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease),
+                Attachment::To(lease) => lease,
+            },
         };
         self.left.insert(key.clone(), Some(versioned));
         prev

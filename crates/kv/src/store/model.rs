@@ -271,7 +271,11 @@ impl Model {
                 !is_new || writes || roles.iter().any(|role| role.operator || role.lease)
             }
             Command::Access(_) => roles.iter().any(|role| role.operator),
-            _ => false,
+            Command::Forget { .. }
+            | Command::Bump { .. }
+            | Command::Checkpoint(_)
+            | Command::Once(..)
+            | Command::By(..) => false,
         };
         (!is_allowed).then_some(Refusal::Forbidden)
     }
