@@ -56,6 +56,8 @@ pub(crate) struct Reconfiguration {
     request_probe: Option<(WaiterId, DiskProbe)>,
     /// The probe for the promotion that is due.
     promotion_probe: Option<DiskProbe>,
+    /// The last one that has failed. A learner that still lacks it must not hold up the promotion of others.
+    failed_probe: LogIndex,
 }
 
 impl Reconfiguration {
@@ -67,6 +69,7 @@ impl Reconfiguration {
             role_since_ms: 0,
             request_probe: None,
             promotion_probe: None,
+            failed_probe: LogIndex::ZERO,
         }
     }
 
@@ -177,6 +180,9 @@ impl Reconfiguration {
         if request.is_none() && matches!(result, ProbeResult::Passed | ProbeResult::Failed(_)) {
             self.caught_up_ticks.clear();
             self.promotion_probe = None;
+            if let (ProbeResult::Failed(_), Some(probe)) = (&result, probe) {
+                self.failed_probe = probe.entry.index;
+            }
         }
         result
     }
@@ -303,10 +309,13 @@ impl Reconfiguration {
             return None;
         }
         let latest = view.latest();
+        // The log may have been replaced by a shorter one since then.
+        let failed_probe = self.failed_probe.min(view.commit);
         let waits = |id: &&NodeId| {
             let member = latest.member(**id);
             member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
                 && view.raft.has_caught_up(**id)
+                && view.raft.progress(**id).is_some_and(|(flushed, _)| flushed >= failed_probe)
         };
         let waiting: BTreeSet<NodeId> = latest.learners.iter().filter(waits).copied().collect();
         self.caught_up_ticks.retain(|id, _| waiting.contains(id));
@@ -464,10 +473,13 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
     if !view.raft.has_caught_up(learner.id) {
         return Some("it has not caught up yet".to_owned());
     }
-    let mut next = view.latest().clone();
+    let mut next = joint_membership(view);
     next.learners.retain(|id| *id != learner.id);
     insert(&mut next.voters, learner.id);
-    missing_for(view, &next)
+    missing_for(view, &next).or_else(|| {
+        let missing = disk_probe::check_flushed(view, &configuration(&next), view.commit).err()?;
+        Some(format!("a flush on {}: if that lasts, look at the disk", names_of(view, missing)))
+    })
 }
 
 /// On a leader: who is missing for the cluster to get these voters without being asked, and what helps. An operator may

@@ -159,7 +159,35 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
         bench.node.memberships.latest().voters.len()
     };
     assert_eq!(pass(&mut bench, Bench::acknowledge_heartbeat), 1);
+    let waits_for = bench.node.status().members.pop().and_then(|member| member.waits_for);
+    assert_eq!(waits_for.as_deref(), Some("a flush on n2: if that lasts, look at the disk"));
     assert_eq!(pass(&mut bench, Bench::acknowledge_everything), 2);
+}
+
+#[test]
+fn a_learner_whose_disk_hangs_gets_no_vote_and_holds_up_no_other() {
+    let mut bench = leading();
+    let pin = |name: &str| MemberChange::Pin {
+        name: name.to_owned(),
+        incarnation: 7,
+        feature_level: level::CURRENT,
+    };
+    for step in [add("n4", "http://n4:1"), add("n5", "http://n5:1"), pin("n4"), pin("n5")] {
+        bench.ask(change(vec![step]));
+        (0..2).for_each(|_| everybody_has_it(&mut bench));
+    }
+    let [hung, well] = bench.node.memberships.latest().learners[..] else { panic!("two learners") };
+    for id in [hung, well] {
+        bench.conflict(id, EntryId::ORIGIN);
+        bench.acknowledge_everything(id);
+    }
+    for _ in 0..80 {
+        bench.ticks(10);
+        bench.persist();
+        [N2, N3, well].into_iter().for_each(|id| bench.acknowledge_everything(id));
+        bench.acknowledge_heartbeat(hung);
+    }
+    assert_eq!(bench.node.memberships.latest().learners, [hung]);
 }
 
 #[test]
@@ -232,7 +260,7 @@ fn a_member_comes_gets_a_vote_and_goes_again() {
     bench.ticks(6);
     bench.acknowledge_everything(id);
     let promoted = bench.ask(change(vec![promote("n4")]));
-    flush_probe(&mut bench, &[N2, N3]);
+    flush_probe(&mut bench, &[N2, N3, id]);
     everybody_has_it(&mut bench);
     everybody_has_it(&mut bench);
     let membership = changed(&bench, promoted).expect("it has caught up");
