@@ -124,7 +124,9 @@ impl Cluster {
             return;
         }
         let needs_peers = matches!(fault, Fault::OneWayCut | Fault::Partition | Fault::Handover);
-        if self.runs(node) && (all.len() > 1 || !needs_peers) {
+        let is_hit =
+            if fault == Fault::Blackout { all.iter().any(|node| self.runs(*node)) } else { self.runs(node) };
+        if is_hit && (all.len() > 1 || !needs_peers) {
             // The cut of the start counts when its moment has come.
             self.faults.count(if fault == Fault::CutStart { Fault::PowerCut } else { fault });
         }
