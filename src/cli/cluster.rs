@@ -189,7 +189,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
         Event::GoneForGood { node } => {
             let plan::NodePlan { name, log_file, .. } = &plan.nodes[*node];
             format!(
-                "{name} is not started again: it was removed, or must be replaced; see {}",
+                "{name} is not started again: it was removed, or its data directory is not the right one; see {}",
                 log_file.display()
             )
         }

@@ -23,8 +23,8 @@ pub enum Code {
     NoSuchKey = 4,
     /// The program was interrupted, or an endpoint is not healthy.
     Interrupted = 5,
-    /// `serve`: the data directory must not be used any more. Its node was removed, it is an older copy, or it was swapped
-    /// while the node ran.
+    /// `serve`: no start with this data directory helps. Its node was removed, it is an older copy, or it has taken the place
+    /// of the original while the node ran.
     GoneForGood = 6,
     /// `lock` or `elect`: others were first for as long as it was to wait.
     NotItsTurn = 7,
