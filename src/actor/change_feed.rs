@@ -18,7 +18,7 @@ use interval_tree::IntervalTree;
 use lograft_kv::{Access, Change, Watcher, Window, WindowRead};
 use lograft_node::{Header, Limits};
 use lograft_types::Revision;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::budget::tenants::{Pool, Share, Tenant};
@@ -34,6 +34,8 @@ pub(crate) struct ChangeFeed {
     state: Mutex<State>,
     /// Whether rights are checked. Each request asks this, and must not wait for a turn that is being published.
     is_guarded: AtomicBool,
+    /// Tells streams that the rights have changed.
+    rights_changes: watch::Sender<()>,
     places: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
@@ -105,6 +107,7 @@ impl ChangeFeed {
         Self {
             state: Mutex::new(state),
             is_guarded: AtomicBool::new(false),
+            rights_changes: watch::Sender::default(),
             places: Pool::new(MAX_WATCHES),
             closing: CancellationToken::new(),
         }
@@ -128,6 +131,7 @@ impl ChangeFeed {
         if state.guard.as_ref().map(Arc::as_ptr) != guard.map(Arc::as_ptr) {
             state.guard = guard.cloned();
             self.is_guarded.store(guard.is_some(), Ordering::Release);
+            self.rights_changes.send_replace(());
         }
         if let Some(present) = replaced {
             let known = state.window.present();
@@ -168,6 +172,11 @@ impl ChangeFeed {
     /// Who may do what, as of the last publication; `None`: rights are not checked.
     pub(crate) fn guard(&self) -> Option<Arc<Access>> {
         if self.is_guarded.load(Ordering::Acquire) { self.state().guard.clone() } else { None }
+    }
+
+    /// Sees each later change of [`Self::guard`].
+    pub(crate) fn rights_changes(&self) -> watch::Receiver<()> {
+        self.rights_changes.subscribe()
     }
 
     /// How many watches there are.

@@ -13,6 +13,7 @@ use std::time::UNIX_EPOCH;
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderValue};
+use futures_util::future::OptionFuture;
 use lograft_kv::{
     Access, Command, Effect, KeyRange, Once, Outcome, Refusal, RequestMark, Right, Signer, Store, Token, Txn,
 };
@@ -133,6 +134,12 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 
 /// How long it waits until it asks again.
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// A stream whose token expires looks at the clock at least this often: somebody may set it.
+const EXPIRY_CHECK: Duration = Duration::from_secs(60);
+
+/// A stream whose caller seems to be no user any more asks again after this time, if the node is not current.
+const UNCONFIRMED_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a write may be in the log before it is applied, in seconds.
 const ON_ITS_WAY_S: u64 = 60;
@@ -304,6 +311,37 @@ impl Api {
         // The user or the token may be so new that this node has not heard of it.
         let confirmed = self.handle.request(ClientRequest::Barrier, timeout).await.map_err(no_leader)?;
         self.user(confirmed.guard.as_deref()).map(drop)
+    }
+
+    /// Waits until the caller is no user any more, and returns why. A stream that is silent ends then, too: its place counts
+    /// for the user, so a stolen token must not keep it after it was revoked.
+    pub(crate) async fn until_no_user(&self) -> ApiError {
+        let (feed, caller) = (self.handle.feed(), Caller::current());
+        let name = self.audit.as_ref().and_then(|_| self.acting(None));
+        let denial = || check(feed.guard().as_deref(), caller.as_ref(), |_, _| None).err();
+        let mut changes = feed.rights_changes();
+        loop {
+            let pause = match (denial(), &caller, feed.guard()) {
+                // A node that catches up passes through old rights.
+                (Some(_), ..) if !Box::pin(self.is_current()).await => Some(UNCONFIRMED_PAUSE),
+                (Some(_), ..) => match denial() {
+                    Some(denial) => return self.denied_to(name, denial.into(), None),
+                    None => continue,
+                },
+                (None, Some(Caller::Token(digest)), Some(access)) => {
+                    access.token(digest).map(|(_, token)| {
+                        Duration::from_secs(token.end_s().saturating_sub(now_s())).min(EXPIRY_CHECK)
+                    })
+                }
+                (None, ..) => None,
+            };
+            tokio::select! {
+                biased;
+                // The feed lives as long as this handle.
+                _ = changes.changed() => {}
+                Some(()) = OptionFuture::from(pause.map(sleep)) => {}
+            }
+        }
     }
 
     /// Whether the caller is a user who may not grant leases, as far as this node knows.
@@ -545,9 +583,14 @@ impl Api {
 
     /// Counts and notes a request that the rights refuse. `change`: what it would have changed.
     fn denied(&self, error: ApiError, change: Option<Act>) -> ApiError {
+        self.denied_to(None, error, change)
+    }
+
+    /// The same for a user whom the caller does not name any more.
+    fn denied_to(&self, user: Option<String>, error: ApiError, change: Option<Act>) -> ApiError {
         self.denials.count(&error);
         if let Some(audit) = &self.audit {
-            audit.refused(budget::from(), self.acting(None), change);
+            audit.refused(budget::from(), user.or_else(|| self.acting(None)), change);
         }
         error
     }

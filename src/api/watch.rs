@@ -221,7 +221,14 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchMessage, ApiError> {
         // What it takes counts for the client, as for any other request.
         let (caller, ticket) = (self.caller.clone(), self.ticket.ticket());
-        let next = budget::within(ticket, self.next_message());
+        let api = self.api.clone();
+        let next = budget::within(ticket, async {
+            tokio::select! {
+                biased;
+                message = self.next_message() => message,
+                denied = api.until_no_user() => Err(denied),
+            }
+        });
         match caller {
             Some(caller) => caller.scope(next).await,
             None => next.await,

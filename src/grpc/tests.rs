@@ -413,6 +413,28 @@ async fn a_stranger_gets_no_stream_of_keep_alives() {
 }
 
 #[tokio::test]
+async fn a_silent_stream_of_keep_alives_ends_when_its_token_is_revoked() {
+    use v1::change_auth_request::Change;
+    let (api, script) = crate::scripted_node::api(Limits::default());
+    let api = crate::api::caller::tests::with_rights(api).await;
+    let port = Port::open_api((api.clone(), script)).await;
+    let change = async |change| {
+        let changed = api.change_auth(v1::ChangeAuthRequest { change: Some(change) }, None);
+        crate::api::caller::Caller::Certified("root".into()).scope(changed).await.unwrap()
+    };
+    let secret = lograft_client::token::new();
+    let sha256 = lograft_client::token::digest(&secret).unwrap();
+    let token = v1::Token { user: "ann".to_owned(), sha256, ..Default::default() };
+    change(Change::AddToken(token.clone())).await;
+    let mut silent = tonic::Request::new(tokio_stream::pending::<v1::KeepAliveRequest>());
+    silent.metadata_mut().insert("authorization", format!("Bearer {secret}").parse().unwrap());
+    let mut stream = LeaseClient::new(port.channel().await).keep_alive(silent).await.unwrap().into_inner();
+    change(Change::RemoveToken(token)).await;
+    let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("it ends");
+    assert_eq!(ended.unwrap_err().code(), Code::Unauthenticated);
+}
+
+#[tokio::test]
 async fn keep_alives_whose_responses_nobody_reads_give_their_places_back() {
     let (port, _) = port().await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", port.address)).unwrap();

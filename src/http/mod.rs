@@ -247,7 +247,7 @@ fn unheeded(resource: &Resource, method: &Method, headers: &HeaderMap) -> Option
 
 /// Whether a page of another site makes a browser send this. Such a page could not read the response, but it must not
 /// change anything either.
-fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
+pub(crate) fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     if let Some(site) = text(HeaderName::from_static("sec-fetch-site")) {
         return site != "same-origin" && site != "none";

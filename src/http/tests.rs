@@ -373,7 +373,6 @@ async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
 async fn other_methods_and_paths_say_what_is_there() {
     let edge = Edge::new();
     for (path, allowed) in [
-        ("/v1/kv/k", super::Resource::Key.allowed()),
         ("/v1/kv", "GET, HEAD, DELETE"),
         ("/v1/status", "GET, HEAD"),
         ("/livez", "GET, HEAD"),
@@ -382,6 +381,11 @@ async fn other_methods_and_paths_say_what_is_there() {
         let answer = edge.send("PATCH", path, "").await;
         answer.assert_error(405, "UNIMPLEMENTED", &format!("PATCH is not allowed here, only {allowed}"));
         assert_eq!(answer.header(ALLOW.as_str()), allowed);
+    }
+    let of_key = edge.send("PATCH", "/v1/kv/k", "").await;
+    for method in ["GET", "HEAD", "PUT", "POST", "DELETE"] {
+        let is_served = edge.send(method, "/v1/kv/k", "").await.status() != 405;
+        assert_eq!(of_key.header(ALLOW.as_str()).contains(method), is_served, "{method}");
     }
     assert_eq!(edge.send("PUT", "/v1/kv", "v").await.status(), 405);
     for (method, path) in [("HEAD", "/v1/backup"), ("GET", "/v1/snapshot"), ("HEAD", "/v1/snapshot")] {

@@ -241,8 +241,6 @@ impl Stream<'_> {
             self.receiver.prove(&mut self.proof, self.envelope).await?;
             message = next;
         }
-        // The sender decides how long it takes to read an acknowledgement.
-        self.receiver.prove(&mut self.proof, self.envelope).await?;
         let membership = self.repeating(self.finish(held)).await?;
         info!(%peer, index, bytes, "received a database file");
         let whole = InstallRequest { received: Some(membership), ..self.install.clone() };
@@ -306,7 +304,10 @@ impl Stream<'_> {
     /// Reads the file back, checks it and gives it its name. Returns the configuration in it. If this stream loses its
     /// turn, the next one of this file goes on from here.
     async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
+        let mut proof = self.proof.clone();
         loop {
+            // The sender decides how long this takes, by the size of the file.
+            self.receiver.prove(&mut proof, self.envelope).await?;
             if let IncomingFile::Whole(file, membership) = &*held {
                 assert_eq!(file.id, self.install.file.id, "the file that was announced");
                 return Ok(membership.clone());

@@ -9,30 +9,39 @@
 //! a token, nothing can be proved. And none of this protects the log: without TLS, whoever reaches a peer port can speak for
 //! the leader.
 
+use std::cmp::Reverse;
+
 use bytes::Bytes;
 use lograft_client::token;
-use lograft_kv::Access;
+use lograft_kv::{Access, Token};
 use prost::Message;
 
+use crate::api::caller::has_expired;
 use crate::proto::v1;
 
 /// Shows that whoever forwards this knows these rights; empty if they hold no secret.
 pub(super) fn seal(access: &Access, message: &v1::ForwardRequest) -> Bytes {
-    let secret = secrets(access).next();
-    secret.map(|digest| token::seal(digest, &covered(message)).into()).unwrap_or_default()
+    longest_lasting(access).map(|digest| token::seal(digest, &covered(message)).into()).unwrap_or_default()
 }
 
 /// Whether somebody forwards this who knows these rights.
 pub(super) fn is_sealed(access: &Access, message: &v1::ForwardRequest) -> bool {
     let covered = covered(message);
-    // The sender may not know the newest ones yet.
-    !message.seal.is_empty()
-        && secrets(access).any(|digest| token::is_sealed(digest, &covered, &message.seal))
+    // The sender may not know the newest ones yet. If all have expired, the cluster must go on serving its users.
+    let last = longest_lasting(access);
+    let mut good = secrets(access).filter(|(digest, token)| !has_expired(*token) || Some(*digest) == last);
+    !message.seal.is_empty() && good.any(|(digest, _)| token::is_sealed(digest, &covered, &message.seal))
 }
 
 /// What only members and operators know.
-fn secrets(access: &Access) -> impl Iterator<Item = &str> {
-    access.operators().flat_map(|(_, user)| user.tokens.keys().map(String::as_str))
+fn secrets(access: &Access) -> impl Iterator<Item = (&str, Token)> {
+    let tokens = access.operators().flat_map(|(_, user)| &user.tokens);
+    tokens.map(|(digest, token)| (digest.as_str(), *token))
+}
+
+/// The secret that members seal with: it is the last one to expire, whatever their clocks say.
+fn longest_lasting(access: &Access) -> Option<&str> {
+    secrets(access).min_by_key(|(_, token)| Reverse(token.end_s())).map(|(digest, _)| digest)
 }
 
 fn covered(message: &v1::ForwardRequest) -> Vec<u8> {
@@ -46,7 +55,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use lograft_kv::{Role, Token, User};
+    use lograft_kv::{Role, User};
     use lograft_node::Header;
     use lograft_types::{Revision, Term};
 
@@ -76,6 +85,18 @@ mod tests {
             ]
             .into(),
         }
+    }
+
+    #[test]
+    fn a_token_that_has_expired_seals_nothing_unless_it_is_the_last() {
+        let (before, mut after) = (access(&["old"]), access(&["old", "young"]));
+        after.users.get_mut("root").unwrap().tokens.get_mut("old").unwrap().expires_s = 1;
+        let sealed = |by| v1::ForwardRequest { seal: seal(by, &Default::default()), ..Default::default() };
+        assert!(is_sealed(&before, &sealed(&before)) && is_sealed(&after, &sealed(&after)));
+        assert!(!is_sealed(&after, &sealed(&before)));
+        let mut last = after.clone();
+        last.users.get_mut("root").unwrap().tokens.remove("young");
+        assert!(is_sealed(&last, &sealed(&before)));
     }
 
     #[test]

@@ -48,6 +48,8 @@ use crate::api::ApiError;
 use crate::budget::{self, RequestBudget, WORKING};
 use crate::client::HttpUrl;
 use crate::client::net::{Listener, Stream};
+use crate::grpc::is_grpc;
+use crate::http::is_foreign;
 use crate::observe::audit::Audit;
 use crate::observe::metrics::Metrics;
 use crate::proto::CLUSTER_ID;
@@ -209,6 +211,9 @@ impl Port {
     fn admits<B>(&self, request: &Request<B>) -> Result<(), ApiError> {
         if self.tls.is_none() {
             self.hosts.check(request)?;
+        }
+        if is_grpc(request) && is_foreign(request.headers(), request.uri()) {
+            return Err(ApiError::foreign_page());
         }
         let (Some(own), Some(meant)) = (self.cluster, request.headers().get(CLUSTER_ID)) else {
             return Ok(());

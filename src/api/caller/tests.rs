@@ -478,6 +478,28 @@ async fn a_header_that_names_nobody_does_not_hide_the_certificate_from_the_audit
 }
 
 #[tokio::test]
+async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
+    let api = guarded().await;
+    let change = async |change| {
+        let request = v1::ChangeAuthRequest { change: Some(change) };
+        named("root").scope(api.change_auth(request, None)).await.unwrap()
+    };
+    for expires_in_s in [0, 2] {
+        let sha256 = token::digest(&token::new()).unwrap();
+        let token = v1::Token { user: "ann".to_owned(), sha256: sha256.clone(), ..Default::default() };
+        change(v1::change_auth_request::Change::AddToken(v1::Token { expires_in_s, ..token.clone() })).await;
+        let request = v1::WatchRequest { prefix: "a".to_owned(), ..Default::default() };
+        let mut watch = Caller::Token(sha256.into()).scope(api.watch(request)).await.unwrap();
+        watch.next().await.expect("it says where it begins");
+        if expires_in_s == 0 {
+            change(v1::change_auth_request::Change::RemoveToken(token)).await;
+        }
+        let ended = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.expect("it ends");
+        assert_eq!(code(ended), Code::Unauthenticated);
+    }
+}
+
+#[tokio::test]
 async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let api = guarded().await;

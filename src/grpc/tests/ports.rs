@@ -61,6 +61,15 @@ async fn what_is_not_declared_as_grpc_calls_nothing() {
 }
 
 #[tokio::test]
+async fn a_page_of_another_site_calls_nothing() {
+    let (port, mut kv) = port().await;
+    let mut request = tonic::Request::new(set("k", "v"));
+    request.metadata_mut().insert("origin", "http://evil.example".parse().unwrap());
+    assert_eq!(kv.set(request).await.unwrap_err().code(), Code::PermissionDenied);
+    assert!(port.script.seen().is_empty());
+}
+
+#[tokio::test]
 async fn an_unknown_service_or_method_is_unimplemented() {
     let (clients, _) = port().await;
     let peers = Port::open_peers(Limits::default()).await;

@@ -205,13 +205,27 @@ fn says(to: u64, term: u64, commit: u64, installed: bool) -> PeerResult {
 async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_another_id() {
     let params = rcgen::CertificateParams::new(["n2".to_owned()]).unwrap();
     let signed = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
-    let mut bench = Bench::shown(Some(Arc::new(Certificate::read(signed.der()).unwrap()))).await;
-    bench.actor.knows(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
     let source = Source::new(300).await;
-    let (mut sending, offset) = bench.wanted(&source, NodeId::new(77), 3).await;
-    bench.actor.knows(Vec::new());
-    sending.send(source.chunk(&sending.announcement, offset)).await;
-    assert_eq!(sending.answer().await.unwrap_err().code(), Code::PermissionDenied);
+    for is_sent_ahead in [false, true] {
+        let mut bench = Bench::shown(Some(Arc::new(Certificate::read(signed.der()).unwrap()))).await;
+        bench.actor.knows(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
+        let mut first = source.announcement(NodeId::new(77), 3);
+        if is_sent_ahead {
+            (first.crc32c, first.data) = (crc32c::crc32c(&source.bytes), source.bytes.clone().into());
+        }
+        let mut sending = bench.open(first).await;
+        let asked = timeout(WAIT, bench.lane.recv()).await.expect("the node is asked");
+        let Some(PeerEvent::Call { waiting, .. }) = asked else { panic!("{asked:?}") };
+        bench.actor.knows(Vec::new());
+        waiting.respond.send(Err(Refusal::FileWanted(source.info.last.index))).unwrap();
+        let offset = sending.answer().await.expect("its first message was proved").next_offset;
+        assert_eq!(offset == source.info.size_bytes, is_sent_ahead);
+        if !is_sent_ahead {
+            sending.send(source.chunk(&sending.announcement, offset)).await;
+        }
+        assert_eq!(sending.answer().await.unwrap_err().code(), Code::PermissionDenied);
+        assert!(!bench.path(&source).exists());
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
