@@ -54,24 +54,14 @@ impl Lease for LeaseService {
     ) -> Result<Response<Self::KeepAliveStream>, tonic::Status> {
         // A stream may be silent for ever, so nobody gets one who is no user.
         self.0.check_user(deadline::of(request.metadata())).await?;
-        let (api, tenant) = (self.0.clone(), self.0.tenant());
-        let end = budget::within(budget::stream_ticket().ticket(), async move {
-            tokio::select! {
-                biased;
-                () = api.handle().feed().closed() => stopping(),
-                denied = api.until_no_user() => denied.into(),
-            }
-        });
+        let tenant = self.0.tenant();
         let keep_alives = KeepAlives {
             _place: budget::begin_stream(tenant).map_err(ApiError::from)?,
             api: self.0.clone(),
             caller: Caller::current(),
             tenant,
             ticket: budget::stream_ticket(),
-            end: match Caller::current() {
-                Some(caller) => Box::pin(caller.scope(end)),
-                None => Box::pin(end),
-            },
+            stopping: Box::pin(self.0.handle().feed().closed()),
             requests: Some(request.into_inner()),
             under_way: FuturesOrdered::new(),
         };
@@ -107,8 +97,7 @@ struct KeepAlives {
     caller: Option<Caller>,
     tenant: Tenant,
     ticket: StreamTicket,
-    /// The node stops, or the caller is no user any more.
-    end: BoxFuture<'static, tonic::Status>,
+    stopping: BoxFuture<'static, ()>,
     /// `None`: no more are taken.
     requests: Option<Streaming<v1::KeepAliveRequest>>,
     under_way: FuturesOrdered<BoxFuture<'static, Answer>>,
@@ -170,8 +159,8 @@ impl Stream for KeepAlives {
         if self.requests.is_none() && self.under_way.is_empty() {
             return Poll::Ready(None);
         }
-        let answer = if let Poll::Ready(why) = self.end.as_mut().poll(context) {
-            Some(Err(why))
+        let answer = if self.stopping.as_mut().poll(context).is_ready() {
+            Some(Err(stopping()))
         } else {
             self.take_requests(context);
             ready!(self.under_way.poll_next_unpin(context))

@@ -163,7 +163,7 @@ impl Reconfiguration {
     }
 
     /// Whether the disks are known to work that this joint configuration needs. `request`: who asks for it; `None`: it is a
-    /// promotion that is due. One that has its result begins anew.
+    /// promotion that is due.
     pub(crate) fn probe_result(
         &mut self,
         view: ClusterView<'_>,
@@ -177,12 +177,14 @@ impl Reconfiguration {
             None => self.promotion_probe,
         };
         let result = disk_probe::judge(probe, view, &configuration(next));
-        if request.is_none() && matches!(result, ProbeResult::Passed | ProbeResult::Failed(_)) {
-            self.caught_up_ticks.clear();
-            self.promotion_probe = None;
-            if let (ProbeResult::Failed(_), Some(probe)) = (&result, probe) {
-                self.failed_probe = probe.entry.index;
+        match (&result, request, probe) {
+            (ProbeResult::Passed, None, _) => self.caught_up_ticks.clear(),
+            (ProbeResult::Failed(missing), None, Some(probe)) => {
+                // The others are due at once, before a slow one is back.
+                self.caught_up_ticks.retain(|id, _| !missing.contains(id));
+                (self.promotion_probe, self.failed_probe) = (None, probe.entry.index);
             }
+            _ => {}
         }
         result
     }
@@ -518,8 +520,16 @@ fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
     }
 }
 
+/// Why a change is refused whose probe has failed.
+pub(crate) fn not_flushed(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
+    format!(
+        "it needs members that have not flushed an entry in time: {}: look at their disks, or remove them first",
+        names_of(view, missing)
+    )
+}
+
 /// Why a change is refused that needs these voters.
-pub(crate) fn no_majority(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
+fn no_majority(view: ClusterView<'_>, missing: BTreeSet<NodeId>) -> String {
     format!(
         "no majority could commit it; down, too far behind, or unable to write: {}: start them, look at their disks, or \
          remove them first",

@@ -123,7 +123,7 @@ impl Node {
             }
             ProbeResult::Due | ProbeResult::Open => {}
             ProbeResult::Failed(missing) => {
-                let why = reconfiguration::no_majority(view!(self), missing);
+                let why = reconfiguration::not_flushed(view!(self), missing);
                 self.fail(waiter, RequestError::NotChanged(why), effects);
             }
         }

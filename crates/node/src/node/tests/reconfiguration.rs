@@ -120,7 +120,7 @@ fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
         bench.ticks(10);
         [N2, N3].into_iter().for_each(|id| bench.acknowledge_heartbeat(id));
     }
-    assert!(why_not(&bench, removed).contains("unable to write: n3:"), "{}", why_not(&bench, removed));
+    assert!(why_not(&bench, removed).contains("in time: n3:"), "{}", why_not(&bench, removed));
     assert_eq!(appended(&bench), before);
 
     // What an earlier probe has shown says nothing about now.
@@ -165,7 +165,12 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
 }
 
 #[test]
-fn a_learner_whose_disk_hangs_gets_no_vote_and_holds_up_no_other() {
+fn a_learner_whose_disk_hangs_or_is_slow_gets_no_vote_and_holds_up_no_other() {
+    promote_beside_one_that_flushes_after(u32::MAX);
+    promote_beside_one_that_flushes_after(300);
+}
+
+fn promote_beside_one_that_flushes_after(ticks: u32) {
     let mut bench = leading();
     let pin = |name: &str| MemberChange::Pin {
         name: name.to_owned(),
@@ -181,11 +186,19 @@ fn a_learner_whose_disk_hangs_gets_no_vote_and_holds_up_no_other() {
         bench.conflict(id, EntryId::ORIGIN);
         bench.acknowledge_everything(id);
     }
-    for _ in 0..80 {
+    let mut flushing_for = 0;
+    for _ in 0..200 {
         bench.ticks(10);
         bench.persist();
         [N2, N3, well].into_iter().for_each(|id| bench.acknowledge_everything(id));
-        bench.acknowledge_heartbeat(hung);
+        let raft = bench.node.raft();
+        let has_all = raft.progress(hung).is_some_and(|(flushed, _)| flushed == raft.last().index);
+        flushing_for = if has_all { 0 } else { flushing_for + 10 };
+        if flushing_for < ticks {
+            bench.acknowledge_heartbeat(hung);
+        } else {
+            bench.acknowledge_everything(hung);
+        }
     }
     assert_eq!(bench.node.memberships.latest().learners, [hung]);
 }
