@@ -73,6 +73,8 @@ enum IncomingFile {
     Nothing,
     /// A part of it, or all of it, but unchecked.
     Part(DatabaseReceiver<HostOs>),
+    /// All of it, checked. A start would take it once it has its name, so its sender is proved once more before that.
+    Verified(DatabaseReceiver<HostOs>, DatabaseFile<HostOs>),
     /// It is durable under its name, but the node has not taken it yet, for example because an old leader sent it.
     Whole(SnapshotInfo, Membership),
 }
@@ -261,7 +263,13 @@ impl Stream<'_> {
             IncomingFile::Whole(file, _) if file.id == id && file.size_bytes == size_bytes => {
                 return Ok((held, size_bytes));
             }
-            IncomingFile::Part(_) | IncomingFile::Whole(..) | IncomingFile::Nothing => {}
+            IncomingFile::Verified(part, _) if part.id() == id && part.size_bytes() == size_bytes => {
+                return Ok((held, size_bytes));
+            }
+            IncomingFile::Part(_)
+            | IncomingFile::Verified(..)
+            | IncomingFile::Whole(..)
+            | IncomingFile::Nothing => {}
         }
         let dir = self.receiver.files.clone();
         let begun = blocking(move || {
@@ -399,22 +407,27 @@ async fn over(
     }
 }
 
-/// The next step after all bytes have arrived. The last one checks the file and gives it its name.
+/// The next step after all bytes have arrived. The last but one checks the file, and the last one gives it its name.
 fn step(
     incoming: &mut IncomingFile,
     cluster: ClusterId,
     announced: SnapshotInfo,
 ) -> Result<(), DatabaseError> {
-    let IncomingFile::Part(part) = incoming else { return Ok(()) };
-    let file = match part.step()? {
-        Progress::More { .. } => return Ok(()),
-        Progress::Done(file) => file,
+    let mut verified = None;
+    if let IncomingFile::Part(part) = incoming {
+        let Progress::Done(file) = part.step()? else { return Ok(()) };
+        check_header(&file, cluster, announced)?;
+        lograft_node::verify(&file, load_threads().min(CHECK_THREADS))?;
+        verified = Some(file);
+    }
+    *incoming = match (std::mem::take(incoming), verified) {
+        (IncomingFile::Part(part), Some(file)) => IncomingFile::Verified(part, file),
+        (IncomingFile::Verified(part, file), _) => {
+            let file = part.install(file)?;
+            IncomingFile::Whole(SnapshotInfo::from(&file), file.header().configuration.clone())
+        }
+        (unchanged, _) => unchanged,
     };
-    check_header(&file, cluster, announced)?;
-    lograft_node::verify(&file, load_threads().min(CHECK_THREADS))?;
-    let IncomingFile::Part(part) = std::mem::take(incoming) else { unreachable!("a part, as above") };
-    let file = part.install(file)?;
-    *incoming = IncomingFile::Whole(SnapshotInfo::from(&file), file.header().configuration.clone());
     Ok(())
 }
 
@@ -438,7 +451,7 @@ fn check_header(
 
 /// Drops what has arrived of a file.
 fn drop_part(incoming: &mut IncomingFile) {
-    if let IncomingFile::Part(part) = std::mem::take(incoming)
+    if let IncomingFile::Part(part) | IncomingFile::Verified(part, _) = std::mem::take(incoming)
         && let Err(error) = part.abort()
     {
         warn!(%error, "cannot remove the part of a database file that has arrived");
