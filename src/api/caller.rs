@@ -313,21 +313,22 @@ impl Api {
         self.user(confirmed.guard.as_deref()).map(drop)
     }
 
-    /// Waits until the caller is no user any more, and returns why. A stream that is silent ends then, too: its place counts
-    /// for the user, so a stolen token must not keep it after it was revoked.
-    pub(crate) async fn until_no_user(&self) -> ApiError {
+    /// Waits until the caller is no user any more, and returns why. `from`: their address.
+    pub(super) async fn until_no_user(&self, from: Option<IpAddr>) -> ApiError {
         let (feed, caller) = (self.handle.feed(), Caller::current());
         let name = self.audit.as_ref().and_then(|_| self.acting(None));
         let denial = || check(feed.guard().as_deref(), caller.as_ref(), |_, _| None).err();
         let mut changes = feed.rights_changes();
         loop {
             let pause = match (denial(), &caller, feed.guard()) {
-                // A node that catches up passes through old rights.
-                (Some(_), ..) if !Box::pin(self.is_current()).await => Some(UNCONFIRMED_PAUSE),
-                (Some(_), ..) => match denial() {
-                    Some(denial) => return self.denied_to(name, denial.into(), None),
-                    None => continue,
-                },
+                (Some(seen), ..) => {
+                    // A node that catches up passes through old rights. The date of a token is the same in all of them.
+                    let is_sure = matches!(seen, Denial::Expired(..)) || Box::pin(self.is_current()).await;
+                    match denial().filter(|_| is_sure) {
+                        Some(denial) => return self.denied_to(from, name, denial.into(), None),
+                        None => Some(UNCONFIRMED_PAUSE),
+                    }
+                }
                 (None, Some(Caller::Token(digest)), Some(access)) => {
                     access.token(digest).map(|(_, token)| {
                         Duration::from_secs(token.end_s().saturating_sub(now_s())).min(EXPIRY_CHECK)
@@ -583,14 +584,20 @@ impl Api {
 
     /// Counts and notes a request that the rights refuse. `change`: what it would have changed.
     fn denied(&self, error: ApiError, change: Option<Act>) -> ApiError {
-        self.denied_to(None, error, change)
+        self.denied_to(budget::from(), None, error, change)
     }
 
     /// The same for a user whom the caller does not name any more.
-    fn denied_to(&self, user: Option<String>, error: ApiError, change: Option<Act>) -> ApiError {
+    fn denied_to(
+        &self,
+        from: Option<IpAddr>,
+        user: Option<String>,
+        error: ApiError,
+        change: Option<Act>,
+    ) -> ApiError {
         self.denials.count(&error);
         if let Some(audit) = &self.audit {
-            audit.refused(budget::from(), user.or_else(|| self.acting(None)), change);
+            audit.refused(from, user.or_else(|| self.acting(None)), change);
         }
         error
     }

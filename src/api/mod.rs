@@ -27,6 +27,7 @@ pub mod lease;
 mod measure;
 mod offload;
 pub mod txn;
+pub(crate) mod user_stream;
 pub mod watch;
 mod work;
 

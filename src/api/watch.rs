@@ -20,6 +20,7 @@ use super::caller::{Caller, tenant};
 use super::check::Invalid;
 use super::keys::{key, key_range, with_key};
 use super::offload::{KEY_BYTES, Place, is_large};
+use super::user_stream::UserStream;
 use super::{Api, ApiError, convert, search_cost_bytes};
 use crate::actor::change_feed::{MAX_WATCHES, NoFeed, Subscription};
 use crate::budget::{self, StreamTicket, stream_ticket};
@@ -221,14 +222,7 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchMessage, ApiError> {
         // What it takes counts for the client, as for any other request.
         let (caller, ticket) = (self.caller.clone(), self.ticket.ticket());
-        let api = self.api.clone();
-        let next = budget::within(ticket, async {
-            tokio::select! {
-                biased;
-                message = self.next_message() => message,
-                denied = api.until_no_user() => Err(denied),
-            }
-        });
+        let next = budget::within(ticket, self.next_message());
         match caller {
             Some(caller) => caller.scope(next).await,
             None => next.await,
@@ -321,14 +315,16 @@ impl Watch {
         }
     }
 
-    /// All news as a stream. It ends after an error.
+    /// All news as a stream. It ends after an error, and once the caller is no user any more.
     pub fn into_stream(self) -> impl Stream<Item = Result<WatchMessage, ApiError>> + Send {
-        futures_util::stream::unfold(Some(self), |watch| async {
+        let (api, caller) = (self.api.clone(), self.caller.clone());
+        let news = futures_util::stream::unfold(Some(self), |watch| async {
             let mut watch = watch?;
             let next = watch.next().await;
             let rest = next.is_ok().then_some(watch);
             Some((next, rest))
-        })
+        });
+        UserStream::new(api, caller, Box::pin(news))
     }
 
     /// Finds out whether a position that is ahead of this node is ahead of the whole cluster, too. Then it is of another

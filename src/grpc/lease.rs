@@ -12,6 +12,7 @@ use tonic::{Request, Response, Streaming};
 
 use super::deadline;
 use crate::api::caller::Caller;
+use crate::api::user_stream::UserStream;
 use crate::api::{Api, ApiError};
 use crate::budget::tenants::{Share, Tenant};
 use crate::budget::{self, StreamTicket};
@@ -65,7 +66,7 @@ impl Lease for LeaseService {
             requests: Some(request.into_inner()),
             under_way: FuturesOrdered::new(),
         };
-        Ok(Response::new(Box::pin(keep_alives)))
+        Ok(Response::new(Box::pin(UserStream::new(self.0.clone(), Caller::current(), Box::pin(keep_alives)))))
     }
 
     async fn time_to_live(

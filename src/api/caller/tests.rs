@@ -1,4 +1,5 @@
 use axum::http::HeaderValue;
+use futures_util::StreamExt;
 use lograft_kv::{AccessChange, KeyRight, Resources, Role, Signer};
 use lograft_node::limits::Limits;
 use tonic::Code;
@@ -489,13 +490,20 @@ async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
         let token = v1::Token { user: "ann".to_owned(), sha256: sha256.clone(), ..Default::default() };
         change(v1::change_auth_request::Change::AddToken(v1::Token { expires_in_s, ..token.clone() })).await;
         let request = v1::WatchRequest { prefix: "a".to_owned(), ..Default::default() };
-        let mut watch = Caller::Token(sha256.into()).scope(api.watch(request)).await.unwrap();
-        watch.next().await.expect("it says where it begins");
+        let watch = Caller::Token(sha256.into()).scope(api.watch(request)).await.unwrap();
+        let mut watch = Box::pin(watch.into_stream());
+        watch.next().await.unwrap().expect("it says where it begins");
         if expires_in_s == 0 {
             change(v1::change_auth_request::Change::RemoveToken(token)).await;
         }
-        let ended = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.expect("it ends");
-        assert_eq!(code(ended), Code::Unauthenticated);
+        let is_dropped = async {
+            while api.handle.feed().watches() > 0 {
+                sleep(PAUSE).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), is_dropped).await.expect("although nobody reads it");
+        assert_eq!(code(watch.next().await.unwrap()), Code::Unauthenticated);
+        assert!(watch.next().await.is_none());
     }
 }
 
