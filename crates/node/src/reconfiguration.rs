@@ -223,6 +223,9 @@ impl Reconfiguration {
                 if next.voters.contains(&member.id) {
                     return Ok(false);
                 }
+                if view.raft.is_full(member.id) {
+                    return Err(format!("the disk of {} is full: promote it when it has room", member.name));
+                }
                 next.learners.retain(|id| *id != member.id);
                 insert(&mut next.voters, member.id);
                 Ok(true)
@@ -471,6 +474,9 @@ pub(crate) fn vote_waits_for(view: ClusterView<'_>, learner: &ConfiguredMember) 
     }
     if learner.no_auto_promote {
         return Some(format!("`lograft member promote {name}`"));
+    }
+    if view.raft.is_full(learner.id) {
+        return Some("room on its disk".to_owned());
     }
     if !view.raft.has_caught_up(learner.id) {
         return Some("it has not caught up yet".to_owned());

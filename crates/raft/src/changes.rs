@@ -104,11 +104,15 @@ impl Raft {
             return Err(ChangeRefusal::Behind { node, match_index: match_index(node), last_index });
         }
         // A cluster that takes writes must still take them. One that does not may need the change to get rid of a full disk.
-        let is_full = |voter| leader.progress(voter).is_some_and(|peer| peer.disk_full());
-        let has_room = |voter| self.keeps_up(voter) && !is_full(voter);
+        let has_room = |voter| self.keeps_up(voter) && !self.is_full(voter);
         let takes_writes = majority(now, has_room).is_ok();
         majority(next, |voter| if takes_writes { has_room(voter) } else { self.keeps_up(voter) })
             .map_err(|missing| ChangeRefusal::NoQuorum { missing })
+    }
+
+    /// On a leader: whether this peer has said that its disk has no space for more commands.
+    pub fn is_full(&self, peer: NodeId) -> bool {
+        self.as_leader().and_then(|leader| leader.progress(peer)).is_some_and(|peer| peer.disk_full())
     }
 
     /// On a leader: checks that enough voters keep up to commit the next entry.

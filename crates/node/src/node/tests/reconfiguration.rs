@@ -271,6 +271,12 @@ fn a_member_comes_gets_a_vote_and_goes_again() {
     let promoted = bench.ask(change(vec![promote("n4")]));
     assert!(why_not(&bench, promoted).starts_with("n4 is too far behind to vote (0 of "));
     bench.ticks(6);
+    bench.full_peers = vec![id];
+    bench.acknowledge_everything(id);
+    let promoted = bench.ask(change(vec![promote("n4")]));
+    assert!(why_not(&bench, promoted).starts_with("the disk of n4 is full"));
+    bench.full_peers.clear();
+    bench.ticks(6);
     bench.acknowledge_everything(id);
     let promoted = bench.ask(change(vec![promote("n4")]));
     flush_probe(&mut bench, &[N2, N3, id]);
