@@ -30,8 +30,11 @@ use lograft_types::{ClusterId, LogIndex, Revision};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::{sleep, timeout};
 use tokio_stream::Stream;
+use tokio_stream::wrappers::ReceiverStream;
 use tracing::{debug, warn};
 
+use super::caller::Caller;
+use super::user_stream::UserStream;
 use super::{Api, ApiError, convert};
 use crate::actor::NodeHandle;
 use crate::actor::snapshot_files::Pace;
@@ -91,7 +94,7 @@ pub struct Backup {
     index: LogIndex,
     size_bytes: u64,
     header: v1::Header,
-    chunks: mpsc::Receiver<Result<Bytes, ApiError>>,
+    chunks: UserStream<Bytes, ApiError>,
     sent_bytes: u64,
     has_failed: bool,
     stall: Duration,
@@ -116,7 +119,7 @@ impl Stream for Backup {
         if self.has_failed || self.sent_bytes == self.size_bytes {
             return Poll::Ready(None);
         }
-        let next = ready!(self.chunks.poll_recv(context));
+        let next = ready!(Pin::new(&mut self.chunks).poll_next(context));
         Poll::Ready(Some(match next.unwrap_or_else(|| Err(ApiError::backup_cut_off(self.stall))) {
             Ok(data) => {
                 let offset = self.sent_bytes;
@@ -177,6 +180,8 @@ impl Api {
         self.note(&Ok(response.clone()), |_| Some(Act::of_backup()));
         let stamp = if request.stamped { self.stamp().encode() } else { Vec::new() };
         let (sender, chunks) = mpsc::channel(WAITING_CHUNKS);
+        let chunks = Box::pin(ReceiverStream::new(chunks));
+        let chunks = UserStream::new(self.clone(), Caller::current(), Some(Right::Backup), chunks);
         let backup = Backup {
             cluster: contents.cluster,
             index: contents.index,

@@ -251,6 +251,23 @@ impl Api {
         self.may_read(feed.guard().as_deref(), [range])
     }
 
+    /// Whether the rights that this node knows let the caller read a range. `false`: they have not, but a majority has
+    /// confirmed newer ones that do.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED or PERMISSION_DENIED, by confirmed rights only: a client gives up after these, and a node that lags may
+    /// not know its token yet. UNAVAILABLE if nobody confirms them.
+    pub(super) async fn may_watch(&self, range: &KeyRange) -> Result<bool, ApiError> {
+        let lacks = |access: &Access, user: &str| access.lacks(user, Right::Read(range.clone()));
+        let feed = self.handle.feed();
+        let Some(access) = feed.guard() else { return Ok(true) };
+        match check(Some(&access), Caller::current().as_ref(), lacks) {
+            Ok(()) => Ok(true),
+            Err(_) if !Box::pin(self.is_current()).await => Err(ApiError::watch_is_behind()),
+            Err(_) => self.may_read(feed.guard().as_deref(), [range]).map(|()| false),
+        }
+    }
+
     /// Checks that the caller has a right.
     ///
     /// # Errors
@@ -313,11 +330,12 @@ impl Api {
         self.user(confirmed.guard.as_deref()).map(drop)
     }
 
-    /// Waits until the caller is no user any more, and returns why. `from`: their address.
-    pub(super) async fn until_no_user(&self, from: Option<IpAddr>) -> ApiError {
+    /// Waits until the caller is no user any more, or loses this right, and returns why. `from`: their address.
+    pub(super) async fn until_denied(&self, right: Option<Right>, from: Option<IpAddr>) -> ApiError {
         let (feed, caller) = (self.handle.feed(), Caller::current());
         let name = self.audit.as_ref().and_then(|_| self.acting(None));
-        let denial = || check(feed.guard().as_deref(), caller.as_ref(), |_, _| None).err();
+        let lacks = |access: &Access, user: &str| access.lacks(user, right.clone()?);
+        let denial = || check(feed.guard().as_deref(), caller.as_ref(), lacks).err();
         let mut changes = feed.rights_changes();
         loop {
             let pause = match (denial(), &caller, feed.guard()) {

@@ -1,15 +1,17 @@
-//! A stream of responses that lasts only while its caller is a user.
+//! A stream of responses that lasts only while its caller is a user, and has the right to it.
 //!
 //! What a stream holds counts for its user. So a stolen token must not keep it once it is revoked, or has expired. A thief
 //! may be silent and read nothing, and then nobody polls the stream: a task of its own drops it.
 //!
 //! Caveat: a node without a majority cannot be sure that a token was revoked, and waits until it has one again.
 
+use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use lograft_kv::Right;
 use tokio::task::AbortHandle;
 
 use super::caller::Caller;
@@ -31,13 +33,18 @@ struct State<T, E> {
 }
 
 impl<T: Send + 'static, E: From<ApiError> + Send + 'static> UserStream<T, E> {
-    /// The responses to the request that is being served, which `caller` has sent.
-    pub(crate) fn new(api: Api, caller: Option<Caller>, responses: BoxStream<'static, Result<T, E>>) -> Self {
+    /// The responses to the request that is being served, which `caller` has sent. `right`: what they need for it.
+    pub(crate) fn new(
+        api: Api,
+        caller: Option<Caller>,
+        right: Option<Right>,
+        responses: BoxStream<'static, Result<T, E>>,
+    ) -> Self {
         let state = Arc::new(Mutex::new(State { responses, waker: Waker::noop().clone() }));
         let (guarded, from) = (Arc::downgrade(&state), budget::from());
         let guard = caller.map(|caller| {
             let end = async move {
-                let last = stream::iter([Err(api.until_no_user(from).await.into())]).boxed();
+                let last = stream::iter([Err(api.until_denied(right, from).await.into())]).boxed();
                 if let Some(state) = guarded.upgrade() {
                     let mut state = locked(&state);
                     state.responses = last;
@@ -57,6 +64,12 @@ impl<T, E> Stream for UserStream<T, E> {
         let mut state = locked(&self.state);
         state.waker.clone_from(context.waker());
         state.responses.poll_next_unpin(context)
+    }
+}
+
+impl<T, E> fmt::Debug for UserStream<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("UserStream").finish_non_exhaustive()
     }
 }
 

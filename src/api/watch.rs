@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_kv::{Access, Change, KeyRange, Position, Store, VersionedValue, Watcher, WindowRead};
+use lograft_kv::{Access, Change, KeyRange, Position, Right, Store, VersionedValue, Watcher, WindowRead};
 use lograft_node::limits::{KIB, Limits};
 use lograft_node::{ClientRequest, Consistency, Header, RequestError, ResponseBody};
 use lograft_types::Revision;
@@ -115,7 +115,7 @@ impl Api {
         let is_read = watch.initial && !goes_on;
         let range = range(watch, self.limits())?;
         let feed = self.handle.feed();
-        self.may_read(feed.guard().as_deref(), [&range])?;
+        self.may_watch(&range).await?;
         if position.is_none() {
             self.is_current().await;
         } else if is_read && !self.is_current().await {
@@ -280,9 +280,9 @@ impl Watch {
             }
         };
         // The news is not newer than these rights.
-        let guard = self.api.handle.feed().guard();
-        if guard.is_some() {
-            self.api.may_read(guard.as_deref(), [self.subscription.watcher.range()])?;
+        if !self.api.may_watch(self.subscription.watcher.range()).await? {
+            // The client asks for this news again, and is judged by the newer rights.
+            return Err(ApiError::watch_is_behind());
         }
         self.last = Some(Instant::now());
         Ok(news)
@@ -315,16 +315,17 @@ impl Watch {
         }
     }
 
-    /// All news as a stream. It ends after an error, and once the caller is no user any more.
+    /// All news as a stream. It ends after an error, and once the caller may not read its keys any more.
     pub fn into_stream(self) -> impl Stream<Item = Result<WatchMessage, ApiError>> + Send {
         let (api, caller) = (self.api.clone(), self.caller.clone());
+        let right = Some(Right::Read(self.subscription.watcher.range().clone()));
         let news = futures_util::stream::unfold(Some(self), |watch| async {
             let mut watch = watch?;
             let next = watch.next().await;
             let rest = next.is_ok().then_some(watch);
             Some((next, rest))
         });
-        UserStream::new(api, caller, Box::pin(news))
+        UserStream::new(api, caller, right, Box::pin(news))
     }
 
     /// Finds out whether a position that is ahead of this node is ahead of the whole cluster, too. Then it is of another

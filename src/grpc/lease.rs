@@ -66,7 +66,12 @@ impl Lease for LeaseService {
             requests: Some(request.into_inner()),
             under_way: FuturesOrdered::new(),
         };
-        Ok(Response::new(Box::pin(UserStream::new(self.0.clone(), Caller::current(), Box::pin(keep_alives)))))
+        Ok(Response::new(Box::pin(UserStream::new(
+            self.0.clone(),
+            Caller::current(),
+            None,
+            Box::pin(keep_alives),
+        ))))
     }
 
     async fn time_to_live(

@@ -508,6 +508,30 @@ async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
 }
 
 #[tokio::test]
+async fn a_watch_is_refused_only_by_rights_that_a_majority_confirms() {
+    let (api, script) = scripted_node::api(Limits::default());
+    let api = with_rights(api).await;
+    let watch =
+        || Caller::Token("so new that only others know it".into()).scope(api.watch(Default::default()));
+    assert_eq!(code(watch().await), Code::Unauthenticated);
+    script.fail_with(RequestError::ReadTimedOut { waited_ms: 1000 });
+    assert_eq!(code(watch().await), Code::Unavailable, "the client goes on at another node");
+}
+
+#[tokio::test]
+async fn a_quiet_watch_ends_with_the_right_to_its_keys() {
+    let api = guarded().await;
+    let request = v1::WatchRequest { prefix: "a".to_owned(), ..Default::default() };
+    let mut watch = Box::pin(named("ann").scope(api.watch(request)).await.unwrap().into_stream());
+    watch.next().await.unwrap().expect("it says where it begins");
+    let change = Command::Access(AccessChange::SetRole { name: "ann".to_owned(), role: Role::default() });
+    let change = Command::By(Signer::User("root".to_owned()), Box::new(change));
+    api.handle.request(ClientRequest::Write(change), None).await.unwrap();
+    let ended = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.expect("it ends");
+    assert_eq!(code(ended.unwrap()), Code::PermissionDenied);
+}
+
+#[tokio::test]
 async fn an_attempt_on_the_lease_of_another_user_is_in_the_audit_log() {
     let dir = tempfile::tempdir().unwrap();
     let api = guarded().await;
