@@ -320,6 +320,7 @@ impl Reconfiguration {
             let member = latest.member(**id);
             member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
                 && view.raft.has_caught_up(**id)
+                && !view.raft.is_full(**id)
                 && view.raft.progress(**id).is_some_and(|(flushed, _)| flushed >= failed_probe)
         };
         let waiting: BTreeSet<NodeId> = latest.learners.iter().filter(waits).copied().collect();
