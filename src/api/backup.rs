@@ -142,7 +142,7 @@ impl Api {
     /// # Errors
     /// The file is not written: [`lograft_node::RequestError::SnapshotFailed`], for example because the disk is full.
     pub async fn snapshot(&self, wait: Option<Duration>) -> Result<v1::SnapshotResponse, ApiError> {
-        self.has_right(self.handle.feed().guard().as_deref(), Right::Backup)?;
+        self.admit_by(Right::Backup).await?;
         let (response, _) = within(wait, self.write_file()).await?;
         self.has_right(response.guard.as_deref(), Right::Backup)?;
         convert::snapshot_response(&response)
@@ -160,8 +160,8 @@ impl Api {
         wait: Option<Duration>,
     ) -> Result<Backup, ApiError> {
         self.settle_rights().await;
-        // Whoever this node knows to have no right takes no place, and makes it write no file.
-        self.has_right(self.handle.feed().guard().as_deref(), Right::Backup)?;
+        // Whoever has no right takes no place, and makes it write no file.
+        self.admit_by(Right::Backup).await?;
         let Ok(place) = Arc::clone(&self.backups).try_acquire_owned() else {
             return Err(ApiError::too_many_backups(MAX_BACKUPS));
         };

@@ -22,7 +22,7 @@ use lograft_types::{LeaseId, level};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::offload::{KEY_BYTES, offload};
-use super::{Api, ApiError, Certainty};
+use super::{Api, ApiError, CONFIRMED_WITHIN, Certainty};
 use crate::budget;
 use crate::budget::tenants::Tenant;
 use crate::observe::audit::{Act, Audit};
@@ -177,6 +177,13 @@ pub(super) enum Denial {
     OfLease,
 }
 
+impl Denial {
+    /// The keys that may not be read, for the audit log.
+    fn read(&self) -> Option<Act> {
+        if let Self::Forbidden(Right::Read(range)) = self { Some(Act::of_read(range)) } else { None }
+    }
+}
+
 impl From<Denial> for ApiError {
     /// The error never says whether a key exists.
     fn from(denial: Denial) -> Self {
@@ -268,6 +275,19 @@ impl Api {
         }
     }
 
+    /// Checks a right before any work is done for the caller. If this node does not know of it, it asks a majority before it
+    /// refuses: the token may be new.
+    ///
+    /// # Errors
+    /// UNAUTHENTICATED, PERMISSION_DENIED, or there is no leader in time.
+    pub(super) async fn admit_by(&self, right: Right) -> Result<(), ApiError> {
+        let lacks = |access: &Access, user: &str| access.lacks(user, right.clone());
+        if check(self.handle.feed().guard().as_deref(), Caller::current().as_ref(), lacks).is_ok() {
+            return Ok(());
+        }
+        self.confirm(right, Some(CONFIRMED_WITHIN)).await
+    }
+
     /// Checks that the caller has a right.
     ///
     /// # Errors
@@ -290,11 +310,7 @@ impl Api {
         }
         let allowed = check(guard, Caller::current().as_ref(), lacks);
         allowed.map_err(|denial| {
-            let read = if let Denial::Forbidden(Right::Read(range)) = &denial {
-                Some(Act::of_read(range))
-            } else {
-                None
-            };
+            let read = denial.read();
             self.denied(denial.into(), read)
         })
     }
@@ -330,23 +346,35 @@ impl Api {
         self.user(confirmed.guard.as_deref()).map(drop)
     }
 
-    /// Waits until the caller is no user any more, or loses this right, and returns why. `from`: their address.
-    pub(super) async fn until_denied(&self, right: Option<Right>, from: Option<IpAddr>) -> ApiError {
-        let (feed, caller) = (self.handle.feed(), Caller::current());
-        let name = self.audit.as_ref().and_then(|_| self.acting(None));
+    /// Waits until a caller at this address is no user, or lacks this right, while rights are checked. Returns why.
+    pub(super) async fn until_denied(
+        &self,
+        caller: Option<Caller>,
+        right: Option<Right>,
+        from: Option<IpAddr>,
+    ) -> ApiError {
+        let feed = self.handle.feed();
+        // Later, their token names nobody.
+        let name = feed.guard().and_then(|access| Some(caller.as_ref()?.user(&access).ok()?.to_owned()));
         let lacks = |access: &Access, user: &str| access.lacks(user, right.clone()?);
         let denial = || check(feed.guard().as_deref(), caller.as_ref(), lacks).err();
         let mut changes = feed.rights_changes();
         loop {
             let pause = match (denial(), &caller, feed.guard()) {
-                (Some(seen), ..) => {
-                    // A node that catches up passes through old rights. The date of a token is the same in all of them.
-                    let is_sure = matches!(seen, Denial::Expired(..)) || Box::pin(self.is_current()).await;
-                    match denial().filter(|_| is_sure) {
-                        Some(denial) => return self.denied_to(from, name, denial.into(), None),
-                        None => Some(UNCONFIRMED_PAUSE),
+                // A node that lags or catches up has old rights.
+                (Some(_), ..) => match (Box::pin(self.is_current()).await, denial()) {
+                    (true, Some(denial)) => {
+                        let read = denial.read();
+                        return self.denied_to(from, name, denial.into(), read);
                     }
-                }
+                    // The token may have been extended: the client tries another node.
+                    (false, Some(Denial::Expired(..))) => {
+                        return RequestError::ReadTimedOut { waited_ms: CONFIRMED_WITHIN.as_secs() * 1000 }
+                            .into();
+                    }
+                    (false, Some(_)) => Some(UNCONFIRMED_PAUSE),
+                    (_, None) => continue,
+                },
                 (None, Some(Caller::Token(digest)), Some(access)) => {
                     access.token(digest).map(|(_, token)| {
                         Duration::from_secs(token.end_s().saturating_sub(now_s())).min(EXPIRY_CHECK)

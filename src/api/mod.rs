@@ -261,8 +261,8 @@ impl Api {
         request: v1::MemberChangeRequest,
         timeout: Option<Duration>,
     ) -> Result<v1::MemberChangeResponse, ApiError> {
-        // Whoever this node knows to have no right learns nothing more.
-        self.has_right(self.handle.feed().guard().as_deref(), Right::Operate)?;
+        // Whoever has no right learns nothing more.
+        self.admit_by(Right::Operate).await?;
         let request = convert::member_change_request(request)?;
         self.confirm(Right::Operate, timeout).await?;
         self.check_scheme(&request).await?;
@@ -308,8 +308,9 @@ impl Api {
         request: v1::MemberListRequest,
         timeout: Option<Duration>,
     ) -> Result<v1::MemberListResponse, ApiError> {
-        self.observes()?;
-        if !request.serializable {
+        if request.serializable {
+            self.observes()?;
+        } else {
             let confirmed = self.handle.request(ClientRequest::Barrier, timeout).await;
             let confirmed = confirmed.map_err(|error| match error {
                 RequestError::ReadTimedOut { waited_ms } => ApiError::members_unconfirmed(waited_ms),

@@ -22,8 +22,7 @@ use crate::tasks::spawn;
 /// See the [module](self). Its last item says why it ends.
 pub(crate) struct UserStream<T, E> {
     state: Arc<Mutex<State<T, E>>>,
-    /// `None`: nobody was named, so the stream counts for an address.
-    guard: Option<AbortHandle>,
+    guard: AbortHandle,
 }
 
 struct State<T, E> {
@@ -42,17 +41,15 @@ impl<T: Send + 'static, E: From<ApiError> + Send + 'static> UserStream<T, E> {
     ) -> Self {
         let state = Arc::new(Mutex::new(State { responses, waker: Waker::noop().clone() }));
         let (guarded, from) = (Arc::downgrade(&state), budget::from());
-        let guard = caller.map(|caller| {
-            let end = async move {
-                let last = stream::iter([Err(api.until_denied(right, from).await.into())]).boxed();
-                if let Some(state) = guarded.upgrade() {
-                    let mut state = locked(&state);
-                    state.responses = last;
-                    state.waker.wake_by_ref();
-                }
-            };
-            spawn(caller.scope(end)).abort_handle()
-        });
+        let end = async move {
+            let last = stream::iter([Err(api.until_denied(caller, right, from).await.into())]).boxed();
+            if let Some(state) = guarded.upgrade() {
+                let mut state = locked(&state);
+                state.responses = last;
+                state.waker.wake_by_ref();
+            }
+        };
+        let guard = spawn(end).abort_handle();
         Self { state, guard }
     }
 }
@@ -75,7 +72,7 @@ impl<T, E> fmt::Debug for UserStream<T, E> {
 
 impl<T, E> Drop for UserStream<T, E> {
     fn drop(&mut self) {
-        self.guard.iter().for_each(AbortHandle::abort);
+        self.guard.abort();
     }
 }
 

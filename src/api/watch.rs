@@ -122,6 +122,8 @@ impl Api {
             // At once, so that the client has time left for another node.
             return Err(ApiError::watch_is_behind());
         }
+        // A node that catches up may have learned meanwhile that rights are checked, and not yet of this caller.
+        self.may_watch(&range).await?;
         let present = feed.present().revision;
         let position = position.unwrap_or_else(|| Position::at(present));
         if !wanted.differences && position.is_whole() && position.complete < feed.start() {

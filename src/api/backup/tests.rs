@@ -41,6 +41,17 @@ async fn a_backup_is_the_file_byte_for_byte_even_when_it_was_removed() {
     assert!(gone.message.contains("ask again, or another node"), "{gone}");
 }
 
+#[tokio::test]
+async fn a_backup_that_nobody_reads_ends_when_rights_begin_to_be_checked() {
+    let dir = tempfile::tempdir().unwrap();
+    let (api, _) = api_with_file(&database_file(dir.path(), KEYS, VALUE_BYTES));
+    let mut backup = api.backup(Default::default(), None).await.unwrap();
+    let api = crate::api::caller::tests::with_rights(api).await;
+    let places = api.backups.acquire_many(MAX_BACKUPS as u32);
+    drop(tokio::time::timeout(STALL / 2, places).await.expect("its place is free"));
+    assert_eq!(read(&mut backup).await.unwrap_err().code, tonic::Code::Unauthenticated);
+}
+
 /// Changes a bit of a file.
 fn damage(file: &DatabaseFile<HostOs>, at: u64) {
     let mut bytes = std::fs::read(file.path()).unwrap();

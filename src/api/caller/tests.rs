@@ -508,7 +508,7 @@ async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
 }
 
 #[tokio::test]
-async fn a_watch_is_refused_only_by_rights_that_a_majority_confirms() {
+async fn watches_backups_and_lists_of_members_are_refused_only_by_rights_that_a_majority_confirms() {
     let (api, script) = scripted_node::api(Limits::default());
     let api = with_rights(api).await;
     let watch =
@@ -516,6 +516,11 @@ async fn a_watch_is_refused_only_by_rights_that_a_majority_confirms() {
     assert_eq!(code(watch().await), Code::Unauthenticated);
     script.fail_with(RequestError::ReadTimedOut { waited_ms: 1000 });
     assert_eq!(code(watch().await), Code::Unavailable, "the client goes on at another node");
+    let others = async {
+        let listed = api.member_list(Default::default(), None).await;
+        [code(api.backup(Default::default(), None).await), code(api.snapshot(None).await), code(listed)]
+    };
+    assert_eq!(Caller::Token("new".into()).scope(others).await, [Code::Unavailable; 3]);
 }
 
 #[tokio::test]
