@@ -161,7 +161,12 @@ impl Api {
     ) -> Result<Backup, ApiError> {
         self.settle_rights().await;
         // Whoever has no right takes no place, and makes it write no file.
-        self.admit_by(Right::Backup).await?;
+        if request.serializable {
+            // It is for the day on which no majority can be asked.
+            self.has_right(self.handle.feed().guard().as_deref(), Right::Backup)?;
+        } else {
+            self.admit_by(Right::Backup).await?;
+        }
         let Ok(place) = Arc::clone(&self.backups).try_acquire_owned() else {
             return Err(ApiError::too_many_backups(MAX_BACKUPS));
         };

@@ -346,16 +346,11 @@ impl Api {
         self.user(confirmed.guard.as_deref()).map(drop)
     }
 
-    /// Waits until a caller at this address is no user, or lacks this right, while rights are checked. Returns why.
-    pub(super) async fn until_denied(
-        &self,
-        caller: Option<Caller>,
-        right: Option<Right>,
-        from: Option<IpAddr>,
-    ) -> ApiError {
-        let feed = self.handle.feed();
-        // Later, their token names nobody.
-        let name = feed.guard().and_then(|access| Some(caller.as_ref()?.user(&access).ok()?.to_owned()));
+    /// Waits until the caller is no user, or lacks this right, while rights are checked. Returns why. `from`: their address.
+    pub(super) async fn until_denied(&self, right: Option<Right>, from: Option<IpAddr>) -> ApiError {
+        let (feed, caller) = (self.handle.feed(), Caller::current());
+        // Later, their token may name nobody.
+        let name = self.acting(None);
         let lacks = |access: &Access, user: &str| access.lacks(user, right.clone()?);
         let denial = || check(feed.guard().as_deref(), caller.as_ref(), lacks).err();
         let mut changes = feed.rights_changes();

@@ -42,15 +42,18 @@ impl<T: Send + 'static, E: From<ApiError> + Send + 'static> UserStream<T, E> {
         let state = Arc::new(Mutex::new(State { responses, waker: Waker::noop().clone() }));
         let (guarded, from) = (Arc::downgrade(&state), budget::from());
         let end = async move {
-            let last = stream::iter([Err(api.until_denied(caller, right, from).await.into())]).boxed();
+            let last = stream::iter([Err(api.until_denied(right, from).await.into())]).boxed();
             if let Some(state) = guarded.upgrade() {
                 let mut state = locked(&state);
                 state.responses = last;
                 state.waker.wake_by_ref();
             }
         };
-        let guard = spawn(end).abort_handle();
-        Self { state, guard }
+        let guard = match caller {
+            Some(caller) => spawn(caller.scope(end)),
+            None => spawn(end),
+        };
+        Self { state, guard: guard.abort_handle() }
     }
 }
 

@@ -521,11 +521,15 @@ async fn watches_backups_and_lists_of_members_are_refused_only_by_rights_that_a_
         [code(api.backup(Default::default(), None).await), code(api.snapshot(None).await), code(listed)]
     };
     assert_eq!(Caller::Token("new".into()).scope(others).await, [Code::Unavailable; 3]);
+    let stale = api.backup(v1::BackupRequest { serializable: true, ..Default::default() }, None);
+    assert_eq!(code(stale.await), Code::Unauthenticated, "it needs a token, and no leader");
 }
 
 #[tokio::test]
 async fn a_quiet_watch_ends_with_the_right_to_its_keys() {
-    let api = guarded().await;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit");
+    let api = guarded().await.with_audit(Some(Arc::new(Audit::open(&path, false).unwrap())));
     let request = v1::WatchRequest { prefix: "a".to_owned(), ..Default::default() };
     let mut watch = Box::pin(named("ann").scope(api.watch(request)).await.unwrap().into_stream());
     watch.next().await.unwrap().expect("it says where it begins");
@@ -534,6 +538,8 @@ async fn a_quiet_watch_ends_with_the_right_to_its_keys() {
     api.handle.request(ClientRequest::Write(change), None).await.unwrap();
     let ended = tokio::time::timeout(Duration::from_secs(60), watch.next()).await.expect("it ends");
     assert_eq!(code(ended.unwrap()), Code::PermissionDenied);
+    let line = std::fs::read_to_string(&path).unwrap();
+    assert!(line.contains(r#""user":"ann","change":"refused","ranges":[["a","b"]]"#), "{line}");
 }
 
 #[tokio::test]
