@@ -88,8 +88,8 @@ impl Node {
         let memberships = Memberships::new(membership, &recovered.replay);
         let configurations = memberships.configurations();
         let log = LogView::new(recovered.log_start, configurations, recovered.entries.iter().copied());
-        let raft =
-            Raft::new(config.raft.clone(), recovered.hard_state, log, recovered.committed, config.seed);
+        let core = lograft_raft::Config { added_index: config.added_index, ..config.raft.clone() };
+        let raft = Raft::new(core, recovered.hard_state, log, recovered.committed, config.seed);
         if config.added_index > LogIndex::ZERO && raft.hard_state() == HardState::default() {
             mark!(JoinerStarted);
         }

@@ -1,6 +1,6 @@
 //! The core's settings: times in ticks, and bounds on what is in flight to a peer.
 
-use lograft_types::NodeId;
+use lograft_types::{LogIndex, NodeId};
 
 /// The election timeout: one second at 10 ms a tick.
 pub const DEFAULT_ELECTION_TIMEOUT_TICKS: u32 = 100;
@@ -28,6 +28,8 @@ pub const DEFAULT_STREAM_LOSS_CAMPAIGNS: u32 = 10;
 pub struct Config {
     /// This node.
     pub id: NodeId,
+    /// The entry that added it; 0 for a first member. An earlier configuration says nothing about it.
+    pub added_index: LogIndex,
     /// T: election timeouts are drawn from [T, 1.5 T), and a leader steps down if no majority responds for T.
     pub election_timeout_ticks: u32,
     /// Shortens the first election timeout after a start by this much. That is safe: a node hears an existing leader
@@ -55,6 +57,7 @@ impl Config {
     pub const fn new(id: NodeId) -> Self {
         Self {
             id,
+            added_index: LogIndex::ZERO,
             election_timeout_ticks: DEFAULT_ELECTION_TIMEOUT_TICKS,
             head_start_ticks: 0,
             heartbeat_ticks: DEFAULT_HEARTBEAT_TICKS,

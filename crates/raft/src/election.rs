@@ -196,7 +196,9 @@ impl Raft {
     /// A learner that no longer hears the leader may have been removed: nobody sends it the entry that says so. Whoever
     /// answers a removed node refuses it, and any other answer is of no use to a learner.
     fn ask_who_is_a_member(&mut self, out: &mut Effects) {
-        let has_heard_nothing = self.log.configuration_index() == LogIndex::ZERO;
+        // It may not have received the entry that added it, and then it never will.
+        let index = self.log.configuration_index();
+        let has_heard_nothing = index == LogIndex::ZERO || index < self.config.added_index;
         if has_heard_nothing || self.log.configuration().contains(self.config.id) {
             mark!(LearnerAsks);
             self.role = Role::Follower(Follower::without_leader());

@@ -154,3 +154,20 @@ fn a_node_that_was_removed_turns_away_everything_but_the_writes_that_have_left_i
     bench.turn([Event::ForwardDone { id, result: Ok(applied) }]);
     assert!(bench.applied(write).is_some());
 }
+
+#[test]
+fn a_learner_that_never_heard_of_its_own_addition_asks_whether_it_is_a_member() {
+    // Its database file is older than the entry that added it, and the leader has gone silent: it may have been removed.
+    let others =
+        [N2, N3].map(|id| lograft_types::Member { id, name: format!("n{id}"), peer_urls: Vec::new() });
+    let membership = Membership { index: LogIndex::new(2), ..Membership::first(&others) };
+    let state = StartState { store: store_at(5), membership, files: vec![info(id(5))] };
+    let log = RecoveredLog { log_start: id(5), committed: LogIndex::new(5), ..recovered(1, &[]) };
+    let identity = lograft_types::Identity { cluster: CLUSTER, node: N1 };
+    let config = NodeConfig { added_index: LogIndex::new(9), ..NodeConfig::new(identity, 11, "n1") };
+    let mut node = Node::new(config, state, log, &LogReport { credit_bytes: PLENTY, ..LogReport::default() });
+    let sent = (0..1000).flat_map(|_| node.turn([Event::Ticks(1)]).messages);
+    let asked: Vec<_> =
+        sent.filter(|(_, sent)| matches!(sent, PeerMessage::Vote(vote) if vote.pre_vote)).collect();
+    assert!(!asked.is_empty(), "only the refusal of a question can tell it");
+}
