@@ -246,16 +246,14 @@ impl Api {
     /// # Errors
     /// UNAUTHENTICATED or PERMISSION_DENIED.
     pub(super) async fn may_ask_for(&self, range: &KeyRange) -> Result<(), ApiError> {
-        let lacks = |access: &Access, user: &str| access.lacks(user, Right::Read(range.clone()));
-        let feed = self.handle.feed();
-        if check(feed.guard().as_deref(), Caller::current().as_ref(), lacks).is_ok() {
+        if self.known_denial(|| Some(Right::Read(range.clone()))).is_none() {
             return Ok(());
         }
         if !self.is_current().await {
             // Nobody can tell now. The answer is judged by the rights of its own state.
             return Ok(());
         }
-        self.may_read(feed.guard().as_deref(), [range])
+        self.may_read(self.handle.feed().guard().as_deref(), [range])
     }
 
     /// Whether the rights that this node knows let the caller read a range. `false`: they have not, but a majority has
@@ -265,14 +263,20 @@ impl Api {
     /// UNAUTHENTICATED or PERMISSION_DENIED, by confirmed rights only: a client gives up after these, and a node that lags may
     /// not know its token yet. UNAVAILABLE if nobody confirms them.
     pub(super) async fn may_watch(&self, range: &KeyRange) -> Result<bool, ApiError> {
-        let lacks = |access: &Access, user: &str| access.lacks(user, Right::Read(range.clone()));
-        let feed = self.handle.feed();
-        let Some(access) = feed.guard() else { return Ok(true) };
-        match check(Some(&access), Caller::current().as_ref(), lacks) {
-            Ok(()) => Ok(true),
-            Err(_) if !Box::pin(self.is_current()).await => Err(ApiError::watch_is_behind()),
-            Err(_) => self.may_read(feed.guard().as_deref(), [range]).map(|()| false),
+        if self.known_denial(|| Some(Right::Read(range.clone()))).is_none() {
+            return Ok(true);
         }
+        if !Box::pin(self.is_current()).await {
+            return Err(ApiError::watch_is_behind());
+        }
+        self.may_read(self.handle.feed().guard().as_deref(), [range]).map(|()| false)
+    }
+
+    /// Why the rights that this node knows refuse the caller, if they do. They may be old. `right`: what the caller needs
+    /// beyond being a user; it is made only while rights are checked.
+    pub(super) fn known_denial(&self, right: impl FnOnce() -> Option<Right>) -> Option<Denial> {
+        let access = self.handle.feed().guard()?;
+        check(Some(&access), Caller::current().as_ref(), |access, user| access.lacks(user, right()?)).err()
     }
 
     /// Checks a right before any work is done for the caller. If this node does not know of it, it asks a majority before it
@@ -281,8 +285,7 @@ impl Api {
     /// # Errors
     /// UNAUTHENTICATED, PERMISSION_DENIED, or there is no leader in time.
     pub(super) async fn admit_by(&self, right: Right) -> Result<(), ApiError> {
-        let lacks = |access: &Access, user: &str| access.lacks(user, right.clone());
-        if check(self.handle.feed().guard().as_deref(), Caller::current().as_ref(), lacks).is_ok() {
+        if self.known_denial(|| Some(right.clone())).is_none() {
             return Ok(());
         }
         self.confirm(right, Some(CONFIRMED_WITHIN)).await
@@ -351,8 +354,7 @@ impl Api {
         let (feed, caller) = (self.handle.feed(), Caller::current());
         // Later, their token may name nobody.
         let name = self.acting(None);
-        let lacks = |access: &Access, user: &str| access.lacks(user, right.clone()?);
-        let denial = || check(feed.guard().as_deref(), caller.as_ref(), lacks).err();
+        let denial = || self.known_denial(|| right.clone());
         let mut changes = feed.rights_changes();
         loop {
             let pause = match (denial(), &caller, feed.guard()) {
@@ -388,9 +390,7 @@ impl Api {
 
     /// Whether the caller is a user who may not grant leases, as far as this node knows.
     pub(super) fn may_not_grant(&self) -> bool {
-        let lacks = |access: &Access, user: &str| access.lacks(user, Right::Lease);
-        let allowed = check(self.handle.feed().guard().as_deref(), Caller::current().as_ref(), lacks);
-        matches!(allowed, Err(Denial::Forbidden(_)))
+        matches!(self.known_denial(|| Some(Right::Lease)), Some(Denial::Forbidden(_)))
     }
 
     /// Checks that the caller has a right over the cluster, by rights that a majority confirms: a node that has just started,

@@ -113,10 +113,8 @@ impl Raft {
     /// help: without it, a commit needs those that are full.
     pub fn full_majority(&self) -> Vec<NodeId> {
         let Some(leader) = self.as_leader() else { return Vec::new() };
-        let is_full = |node: &NodeId| match leader.progress(*node) {
-            Some(peer) => peer.disk_full(),
-            None => *node == self.config.id && self.fitness.full,
-        };
+        let is_full =
+            |node: &NodeId| if *node == self.config.id { self.fitness.full } else { self.is_full(*node) };
         let is_silent = |node| leader.progress(node).is_some_and(|peer| peer.is_silent(&self.config));
         let configuration = self.log.configuration();
         match configuration.vote_result(|node| Some(!is_full(&node) && !is_silent(node))) {
