@@ -6,14 +6,12 @@
 //!
 //! A request without a name costs one confirmed read after a start, and nothing later, while rights are not checked.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, HeaderValue};
-use futures_util::future::OptionFuture;
 use lograft_kv::{
     Access, Command, Effect, KeyRange, Once, Outcome, Refusal, RequestMark, Right, Signer, Store, Token, Txn,
 };
@@ -25,8 +23,7 @@ use super::offload::{KEY_BYTES, offload};
 use super::{Api, ApiError, CONFIRMED_WITHIN, Certainty};
 use crate::budget;
 use crate::budget::tenants::Tenant;
-use crate::observe::audit::{Act, Audit};
-use crate::observe::rate_limited_log::RateLimitedLog;
+use crate::observe::audit::Act;
 use crate::tls::{Certificate, today};
 use lograft_client::token;
 
@@ -79,7 +76,7 @@ impl Caller {
     }
 
     /// The user, if these rights know one.
-    fn user<'a>(&'a self, access: &'a Access) -> Result<&'a str, Denial> {
+    pub(super) fn user<'a>(&'a self, access: &'a Access) -> Result<&'a str, Denial> {
         match self {
             Self::Certified(name) if access.users.contains_key(&**name) => Ok(name),
             Self::Certified(_) => Err(Denial::Unknown(
@@ -135,12 +132,6 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(3);
 /// How long it waits until it asks again.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A stream whose token expires looks at the clock at least this often: somebody may set it.
-const EXPIRY_CHECK: Duration = Duration::from_secs(60);
-
-/// A stream whose caller seems to be no user any more asks again after this time, if the node is not current.
-const UNCONFIRMED_PAUSE: Duration = Duration::from_secs(1);
-
 /// How long a write may be in the log before it is applied, in seconds.
 const ON_ITS_WAY_S: u64 = 60;
 
@@ -179,7 +170,7 @@ pub(super) enum Denial {
 
 impl Denial {
     /// The keys that may not be read, for the audit log.
-    fn read(&self) -> Option<Act> {
+    pub(super) fn read(&self) -> Option<Act> {
         if let Self::Forbidden(Right::Read(range)) = self { Some(Act::of_read(range)) } else { None }
     }
 }
@@ -206,23 +197,6 @@ fn check(
     let Some(access) = guard else { return Ok(()) };
     let user = caller.ok_or(Denial::Nobody)?.user(access)?;
     lacks(access, user).map_or(Ok(()), |right| Err(Denial::Forbidden(right)))
-}
-
-/// Requests that were refused for lack of a right.
-#[derive(Debug, Default)]
-pub(crate) struct Denials(RateLimitedLog);
-
-impl Denials {
-    fn count(&self, error: &ApiError) {
-        self.0.tell(
-            |others| tracing::warn!(others, code = ?error.code, "a request was refused for lack of a right"),
-        );
-    }
-
-    /// How many there were.
-    pub(crate) fn total(&self) -> u64 {
-        self.0.total()
-    }
 }
 
 impl Api {
@@ -347,45 +321,6 @@ impl Api {
         // The user or the token may be so new that this node has not heard of it.
         let confirmed = self.handle.request(ClientRequest::Barrier, timeout).await.map_err(no_leader)?;
         self.user(confirmed.guard.as_deref()).map(drop)
-    }
-
-    /// Waits until the caller is no user, or lacks this right, while rights are checked. Returns why. `from`: their address.
-    pub(super) async fn until_denied(&self, right: Option<Right>, from: Option<IpAddr>) -> ApiError {
-        let (feed, caller) = (self.handle.feed(), Caller::current());
-        // Later, their token may name nobody.
-        let name = self.acting(None);
-        let denial = || self.known_denial(|| right.clone());
-        let mut changes = feed.rights_changes();
-        loop {
-            let pause = match (denial(), &caller, feed.guard()) {
-                // A node that lags or catches up has old rights.
-                (Some(_), ..) => match (Box::pin(self.is_current()).await, denial()) {
-                    (true, Some(denial)) => {
-                        let read = denial.read();
-                        return self.denied_to(from, name, denial.into(), read);
-                    }
-                    // The token may have been extended: the client tries another node.
-                    (false, Some(Denial::Expired(..))) => {
-                        return RequestError::ReadTimedOut { waited_ms: CONFIRMED_WITHIN.as_secs() * 1000 }
-                            .into();
-                    }
-                    (false, Some(_)) => Some(UNCONFIRMED_PAUSE),
-                    (_, None) => continue,
-                },
-                (None, Some(Caller::Token(digest)), Some(access)) => {
-                    access.token(digest).map(|(_, token)| {
-                        Duration::from_secs(token.end_s().saturating_sub(now_s())).min(EXPIRY_CHECK)
-                    })
-                }
-                (None, ..) => None,
-            };
-            tokio::select! {
-                biased;
-                // The feed lives as long as this handle.
-                _ = changes.changed() => {}
-                Some(()) = OptionFuture::from(pause.map(sleep)) => {}
-            }
-        }
     }
 
     /// Whether the caller is a user who may not grant leases, as far as this node knows.
@@ -537,112 +472,6 @@ impl Api {
         self.denied(error, Act::of(command, None))
     }
 
-    /// Asks the node for a change, and notes it in the audit log: afterwards and, if that is required, before. `change`: what
-    /// it is, by its effect; `None` before that is known.
-    ///
-    /// # Errors
-    /// Any of [`lograft_node::RequestError`], or the audit log cannot be written.
-    pub(crate) async fn audited(
-        &self,
-        request: ClientRequest,
-        timeout: Option<Duration>,
-        change: impl Fn(Option<&Effect>) -> Option<Act>,
-    ) -> Result<ClientResponse, ApiError> {
-        self.announce(|| change(None))?;
-        let mut unanswered = self.audit.as_deref().and_then(|audit| {
-            let change = change(None)?.by(|| self.acting(None));
-            Some(PendingAct { audit, from: budget::from(), change: Some(change) })
-        });
-        let answer = self.handle.request(request, timeout).await;
-        if let Some(unanswered) = &mut unanswered {
-            unanswered.change = None;
-        }
-        self.note(&answer, change);
-        Ok(answer?)
-    }
-
-    /// Notes a change that was made, or may have been, if changes are noted. `change`: what it was, by its effect.
-    pub(super) fn note(
-        &self,
-        answer: &Result<ClientResponse, RequestError>,
-        change: impl FnOnce(Option<&Effect>) -> Option<Act>,
-    ) {
-        let Some(audit) = &self.audit else { return };
-        let (effect, revision) = match answer {
-            Ok(ClientResponse { body: ResponseBody::Applied(outcome), .. }) => {
-                (Some(&outcome.effect), Some(outcome.revision))
-            }
-            Ok(answer) => (None, Some(answer.header.revision)),
-            Err(error) => {
-                if ApiError::from(error.clone()).certainty == Some(Certainty::NotApplied) {
-                    return;
-                }
-                (None, None)
-            }
-        };
-        if let Some(change) = change(effect) {
-            let guard = answer.as_ref().ok().and_then(|answer| answer.guard.as_deref());
-            audit.note(budget::from(), &change.by(|| self.acting(guard)), revision);
-        }
-    }
-
-    /// Notes that a change is about to be made, if a change must not be made without that.
-    ///
-    /// # Errors
-    /// The audit log cannot be written.
-    pub(super) fn announce(&self, change: impl FnOnce() -> Option<Act>) -> Result<(), ApiError> {
-        let Some(audit) = &self.audit else { return Ok(()) };
-        let Some(change) = change() else { return Ok(()) };
-        let noted = audit.begin(budget::from(), &change.by(|| self.acting(None)));
-        noted.map_err(|error| ApiError::not_noted(&error))
-    }
-
-    /// Who acts, for the audit log: the user by these rights, or else by those that this node knows. A certificate names
-    /// somebody who is no user, too, and whoever shows a token that names nobody.
-    fn acting(&self, guard: Option<&Access>) -> Option<String> {
-        let caller = Caller::current()?;
-        let known = self.handle.feed().guard();
-        let user = guard.or(known.as_deref()).and_then(|access| match caller.user(access) {
-            Ok(user) => Some(user.to_owned()),
-            Err(Denial::Expired(user, _)) => Some(user),
-            Err(_) => None,
-        });
-        user.or_else(|| match &caller {
-            Caller::Certified(name) => Some(name.to_string()),
-            Caller::Token(_) | Caller::Unusable(_) => Audit::certified_name(),
-        })
-    }
-
-    /// Notes a refusal if the caller has asked for the lease of another user. They are told only that there is no such lease.
-    pub(super) fn note_foreign_lease(&self, store: &Store, lease: LeaseId, change: Option<Act>) {
-        if let Some(audit) = &self.audit
-            && store.lease(lease).is_some()
-            && !has_lease(store, lease)
-        {
-            audit.refused(budget::from(), self.acting(None), change);
-        }
-    }
-
-    /// Counts and notes a request that the rights refuse. `change`: what it would have changed.
-    fn denied(&self, error: ApiError, change: Option<Act>) -> ApiError {
-        self.denied_to(budget::from(), None, error, change)
-    }
-
-    /// The same for a user whom the caller does not name any more.
-    fn denied_to(
-        &self,
-        from: Option<IpAddr>,
-        user: Option<String>,
-        error: ApiError,
-        change: Option<Act>,
-    ) -> ApiError {
-        self.denials.count(&error);
-        if let Some(audit) = &self.audit {
-            audit.refused(from, user.or_else(|| self.acting(None)), change);
-        }
-        error
-    }
-
     /// Who may do what; `None` if rights are not checked. The first time, a majority confirms it: a node that has just started
     /// may not have read the newest rights yet.
     pub(crate) async fn rights(
@@ -728,22 +557,6 @@ impl Api {
             }
         }
         judged.map_err(|denial| self.denied(denial.into(), None))
-    }
-}
-
-/// A change under way. If its client hangs up, nobody waits for the answer, and the change is made all the same: then it is
-/// noted without its outcome.
-struct PendingAct<'a> {
-    audit: &'a Audit,
-    from: Option<IpAddr>,
-    change: Option<Act>,
-}
-
-impl Drop for PendingAct<'_> {
-    fn drop(&mut self) {
-        if let Some(change) = self.change.take() {
-            self.audit.note(self.from, &change, None);
-        }
     }
 }
 

@@ -14,6 +14,7 @@
 //! - A condition that does not hold gets FAILED_PRECONDITION, with `lograft-found-mod-revision` in the
 //!   metadata.
 
+mod audit;
 mod auth;
 pub mod backup;
 pub(crate) mod caller;
@@ -60,7 +61,8 @@ pub(crate) use offload::offload;
 
 pub use error::{ApiError, Certainty};
 
-use caller::{Denials, tenant};
+use audit::Denials;
+use caller::tenant;
 use offload::{KEY_BYTES, offload_by};
 
 /// How long a majority has to confirm that this node is current.

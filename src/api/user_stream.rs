@@ -6,18 +6,28 @@
 //! Caveat: a node without a majority cannot be sure that a token was revoked, and waits until it has one again.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use futures_util::future::OptionFuture;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use lograft_kv::Right;
+use lograft_node::RequestError;
 use tokio::task::AbortHandle;
+use tokio::time::{Duration, sleep};
 
-use super::caller::Caller;
-use super::{Api, ApiError};
+use super::caller::{Caller, Denial, now_s};
+use super::{Api, ApiError, CONFIRMED_WITHIN};
 use crate::budget;
 use crate::tasks::spawn;
+
+/// A stream whose token expires looks at the clock at least this often: somebody may set it.
+const EXPIRY_CHECK: Duration = Duration::from_secs(60);
+
+/// A stream whose caller seems to be no user any more asks again after this time, if the node is not current.
+const UNCONFIRMED_PAUSE: Duration = Duration::from_secs(1);
 
 /// See the [module](self). Its last item says why it ends.
 pub(crate) struct UserStream<T, E> {
@@ -54,6 +64,47 @@ impl<T: Send + 'static, E: From<ApiError> + Send + 'static> UserStream<T, E> {
             None => spawn(end),
         };
         Self { state, guard: guard.abort_handle() }
+    }
+}
+
+impl Api {
+    /// Waits until the caller is no user, or lacks this right, while rights are checked. Returns why. `from`: their address.
+    async fn until_denied(&self, right: Option<Right>, from: Option<IpAddr>) -> ApiError {
+        let (feed, caller) = (self.handle.feed(), Caller::current());
+        // Later, their token may name nobody.
+        let name = self.acting(None);
+        let denial = || self.known_denial(|| right.clone());
+        let mut changes = feed.rights_changes();
+        loop {
+            let pause = match (denial(), &caller, feed.guard()) {
+                // A node that lags or catches up has old rights.
+                (Some(_), ..) => match (Box::pin(self.is_current()).await, denial()) {
+                    (true, Some(denial)) => {
+                        let read = denial.read();
+                        return self.denied_to(from, name, denial.into(), read);
+                    }
+                    // The token may have been extended: the client tries another node.
+                    (false, Some(Denial::Expired(..))) => {
+                        return RequestError::ReadTimedOut { waited_ms: CONFIRMED_WITHIN.as_secs() * 1000 }
+                            .into();
+                    }
+                    (false, Some(_)) => Some(UNCONFIRMED_PAUSE),
+                    (_, None) => continue,
+                },
+                (None, Some(Caller::Token(digest)), Some(access)) => {
+                    access.token(digest).map(|(_, token)| {
+                        Duration::from_secs(token.end_s().saturating_sub(now_s())).min(EXPIRY_CHECK)
+                    })
+                }
+                (None, ..) => None,
+            };
+            tokio::select! {
+                biased;
+                // The feed lives as long as this handle.
+                _ = changes.changed() => {}
+                Some(()) = OptionFuture::from(pause.map(sleep)) => {}
+            }
+        }
     }
 }
 
