@@ -14,6 +14,7 @@ use lograft_raft::Configuration;
 use lograft_types::{EntryId, LogIndex, NodeId, level};
 
 use crate::cluster_view::ClusterView;
+use crate::pending::WaiterId;
 
 /// A voter has so many election timeouts to flush the probe. After one, a node calls its own disk stuck.
 const PATIENCE_TIMEOUTS: u64 = 2;
@@ -38,8 +39,72 @@ pub(crate) struct DiskProbe {
     pub(crate) appended_ms: u64,
 }
 
+/// Why the voters are to change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ChangeCause {
+    /// This request asks for it.
+    Request(WaiterId),
+    /// A learner has caught up.
+    Promotion,
+}
+
+/// The probes that a leader has appended.
+#[derive(Debug, Default)]
+pub(crate) struct DiskProbes {
+    /// The latest one for requests. It came after this request, and so after all earlier ones.
+    for_requests: Option<(WaiterId, DiskProbe)>,
+    for_promotion: Option<DiskProbe>,
+    /// The last one for a promotion that has failed.
+    failed: LogIndex,
+}
+
+impl DiskProbes {
+    /// Whether the disks are known to work that this joint configuration needs.
+    pub(crate) fn result(
+        &mut self,
+        cause: ChangeCause,
+        view: ClusterView<'_>,
+        next: &Configuration,
+    ) -> ProbeResult {
+        match cause {
+            ChangeCause::Request(request) => {
+                let probe = self.for_requests.filter(|(after, _)| request <= *after);
+                judge(probe.map(|(_, probe)| probe), view, next)
+            }
+            ChangeCause::Promotion => {
+                let result = judge(self.for_promotion, view, next);
+                if let Some(probe) = self.for_promotion.take_if(|_| matches!(result, ProbeResult::Failed(_)))
+                {
+                    self.failed = probe.entry.index;
+                }
+                result
+            }
+        }
+    }
+
+    /// The probe that was due has been appended.
+    pub(crate) const fn appended(&mut self, cause: ChangeCause, probe: DiskProbe) {
+        match cause {
+            ChangeCause::Request(request) => self.for_requests = Some((request, probe)),
+            ChangeCause::Promotion => self.for_promotion = Some(probe),
+        }
+    }
+
+    /// No promotion is due any more. The next one needs a probe of its own.
+    pub(crate) const fn end_promotion(&mut self) {
+        self.for_promotion = None;
+    }
+
+    /// Whether a learner has flushed the last probe that failed. One that has not must not hold up the promotion of others.
+    pub(crate) fn has_recovered(&self, view: ClusterView<'_>, learner: NodeId) -> bool {
+        // The log may have been replaced by a shorter one since then.
+        let failed = self.failed.min(view.commit);
+        view.raft.progress(learner).is_some_and(|(flushed, _)| flushed >= failed)
+    }
+}
+
 /// On a leader: judges a joint configuration. `probe`: the latest one since the change is wanted.
-pub(crate) fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
+fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
     // Older members know no command that changes nothing.
     if next.outgoing() == Some(next.incoming()) || view.latest().feature_level < level::WATCH {
         return ProbeResult::Passed;

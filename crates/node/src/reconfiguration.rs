@@ -52,12 +52,7 @@ pub(crate) struct Reconfiguration {
     raised_in: Option<Term>,
     /// When the role, the term or the leader last changed.
     role_since_ms: u64,
-    /// The latest probe for requests. It came after this one, and so after all earlier ones.
-    request_probe: Option<(WaiterId, DiskProbe)>,
-    /// The probe for the promotion that is due.
-    promotion_probe: Option<DiskProbe>,
-    /// The last one that has failed. A learner that still lacks it must not hold up the promotion of others.
-    failed_probe: LogIndex,
+    probes: DiskProbes,
 }
 
 impl Reconfiguration {
@@ -67,9 +62,7 @@ impl Reconfiguration {
             caught_up_ticks: BTreeMap::new(),
             raised_in: None,
             role_since_ms: 0,
-            request_probe: None,
-            promotion_probe: None,
-            failed_probe: LogIndex::ZERO,
+            probes: DiskProbes::default(),
         }
     }
 
@@ -162,39 +155,29 @@ impl Reconfiguration {
         Ok(Plan::Change(next))
     }
 
-    /// Whether the disks are known to work that this joint configuration needs. `request`: who asks for it; `None`: it is a
-    /// promotion that is due.
+    /// Whether the disks are known to work that this joint configuration needs.
     pub(crate) fn probe_result(
         &mut self,
+        cause: ChangeCause,
         view: ClusterView<'_>,
-        request: Option<WaiterId>,
         next: &Membership,
     ) -> ProbeResult {
-        let probe = match request {
-            Some(request) => {
-                self.request_probe.filter(|(after, _)| request <= *after).map(|(_, probe)| probe)
-            }
-            None => self.promotion_probe,
-        };
-        let result = disk_probe::judge(probe, view, &configuration(next));
-        match (&result, request, probe) {
-            (ProbeResult::Passed, None, _) => self.caught_up_ticks.clear(),
-            (ProbeResult::Failed(missing), None, Some(probe)) => {
-                // The others are due at once, before a slow one is back.
+        let result = self.probes.result(cause, view, &configuration(next));
+        match (cause, &result) {
+            (ChangeCause::Promotion, ProbeResult::Passed) => self.caught_up_ticks.clear(),
+            // The others are due at once, before a slow one is back.
+            (ChangeCause::Promotion, ProbeResult::Failed(missing)) => {
                 self.caught_up_ticks.retain(|id, _| !missing.contains(id));
-                (self.promotion_probe, self.failed_probe) = (None, probe.entry.index);
             }
-            _ => {}
+            (ChangeCause::Promotion, ProbeResult::Due | ProbeResult::Open) | (ChangeCause::Request(_), _) => {
+            }
         }
         result
     }
 
-    /// A probe was appended for this request, or for a promotion.
-    pub(crate) const fn probed(&mut self, request: Option<WaiterId>, probe: DiskProbe) {
-        match request {
-            Some(request) => self.request_probe = Some((request, probe)),
-            None => self.promotion_probe = Some(probe),
-        }
+    /// The probe that was due has been appended.
+    pub(crate) const fn probed(&mut self, cause: ChangeCause, probe: DiskProbe) {
+        self.probes.appended(cause, probe);
     }
 
     /// Makes one change to `next`. Returns whether it has any effect.
@@ -307,21 +290,34 @@ impl Reconfiguration {
         view: ClusterView<'_>,
         mut has_credit_for: impl FnMut(&Membership) -> bool,
     ) -> Option<Membership> {
-        // It counts only as long as the promotion stays due.
-        let probe = self.promotion_probe.take();
+        let changes = self.due_promotions(view);
+        // If all together could cost the majority, one alone may not. An obstacle may be temporary: the next tick tries
+        // again.
+        for changes in changes.chunks(MAX_MEMBERS).chain(changes.chunks(1)) {
+            if let Ok(Plan::Change(membership)) = self.plan(view, changes)
+                && missing_for(view, &membership).is_none()
+                && has_credit_for(&membership)
+            {
+                return Some(membership);
+            }
+        }
+        self.probes.end_promotion();
+        None
+    }
+
+    /// Counts a tick for the learners that have caught up. Once one has waited long enough, returns the promotions of all.
+    fn due_promotions(&mut self, view: ClusterView<'_>) -> Vec<MemberChange> {
         if !view.raft.takes_changes() {
             self.caught_up_ticks.clear();
-            return None;
+            return Vec::new();
         }
         let latest = view.latest();
-        // The log may have been replaced by a shorter one since then.
-        let failed_probe = self.failed_probe.min(view.commit);
         let waits = |id: &&NodeId| {
             let member = latest.member(**id);
             member.is_some_and(|member| member.incarnation != 0 && !member.no_auto_promote)
                 && view.raft.has_caught_up(**id)
                 && !view.raft.is_full(**id)
-                && view.raft.progress(**id).is_some_and(|(flushed, _)| flushed >= failed_probe)
+                && self.probes.has_recovered(view, **id)
         };
         let waiting: BTreeSet<NodeId> = latest.learners.iter().filter(waits).copied().collect();
         self.caught_up_ticks.retain(|id, _| waiting.contains(id));
@@ -332,22 +328,9 @@ impl Reconfiguration {
         let is_due =
             self.caught_up_ticks.values().any(|&ticks| u64::from(ticks) * view.config.tick_ms >= due_ms);
         if !is_due {
-            return None;
+            return Vec::new();
         }
-        let changes: Vec<_> =
-            waiting.iter().map(|id| MemberChange::Promote { member: id.to_string() }).collect();
-        // If all together could cost the majority, one alone may not. An obstacle may be temporary: the next tick tries
-        // again.
-        for changes in std::iter::once(&changes[..]).chain(changes.chunks(1)) {
-            if let Ok(Plan::Change(membership)) = self.plan(view, changes)
-                && missing_for(view, &membership).is_none()
-                && has_credit_for(&membership)
-            {
-                self.promotion_probe = probe;
-                return Some(membership);
-            }
-        }
-        None
+        waiting.iter().map(|id| MemberChange::Promote { member: id.to_string() }).collect()
     }
 }
 

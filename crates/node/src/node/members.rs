@@ -9,7 +9,7 @@ use lograft_types::{EntryId, LogIndex, Membership, mark};
 use super::Node;
 use super::step::StepPayloads;
 use crate::credit::Admission;
-use crate::disk_probe::{DiskProbe, ProbeResult};
+use crate::disk_probe::{ChangeCause, DiskProbe, ProbeResult};
 use crate::event::{Effects, ForwardResponse};
 use crate::halt::HaltReason;
 use crate::memberships::configuration;
@@ -42,7 +42,7 @@ impl Node {
     pub(super) fn promote_learners(&mut self, effects: &mut Effects) {
         let has_credit_for = |next: &Membership| self.credit.admit_configuration(next) == Admission::Now;
         if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
-            && self.probe_disks(None, &membership, effects) == ProbeResult::Passed
+            && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
             mark!(PromotedByItself);
             self.configure(membership, effects);
@@ -116,7 +116,7 @@ impl Node {
     /// Appends the joint configuration that a request asks for, once the disks are known to work that it needs. Until then, the
     /// request stays parked.
     fn begin_change(&mut self, waiter: WaiterId, membership: Membership, effects: &mut Effects) {
-        match self.probe_disks(Some(waiter), &membership, effects) {
+        match self.probe_disks(ChangeCause::Request(waiter), &membership, effects) {
             ProbeResult::Passed => {
                 self.pending.proposed(waiter, EntryId::new(self.raft.term(), membership.index));
                 self.configure(membership, effects);
@@ -129,17 +129,12 @@ impl Node {
         }
     }
 
-    /// Whether a joint configuration may be appended, for a request or for a promotion. Appends a probe if one is due.
-    fn probe_disks(
-        &mut self,
-        request: Option<WaiterId>,
-        next: &Membership,
-        effects: &mut Effects,
-    ) -> ProbeResult {
-        let result = self.reconfiguration.probe_result(view!(self), request, next);
+    /// Whether a joint configuration may be appended. Appends a probe if one is due.
+    fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
+        let result = self.reconfiguration.probe_result(cause, view!(self), next);
         if result == ProbeResult::Due && self.propose_own([Command::NOTHING], effects) == 1 {
             let probe = DiskProbe { entry: self.raft.last(), appended_ms: self.pending.now_ms() };
-            self.reconfiguration.probed(request, probe);
+            self.reconfiguration.probed(cause, probe);
         }
         result
     }
