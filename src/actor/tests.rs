@@ -353,7 +353,10 @@ async fn pitfall_54_the_log_fails_and_every_caller_is_answered() {
     while handle.status().await.unwrap().pending_requests == 0 {
         tokio::task::yield_now().await;
     }
-    reports.send_replace(LogReport { failed: Some("the disk is gone".to_owned()), ..empty_report() });
+    reports.send_replace(LogReport {
+        failed: Some(lograft_storage::LogFailure::Broken("the disk is gone".to_owned())),
+        ..empty_report()
+    });
     let written = timeout(PATIENCE, written).await.unwrap().unwrap();
     let Err(RequestError::UnknownOutcome { reason }) = written else { panic!("{written:?}") };
     assert!(reason.contains("the disk is gone"), "{reason}");

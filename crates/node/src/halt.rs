@@ -1,7 +1,7 @@
 //! Why a node stops by itself.
 
 use lograft_raft::Halt;
-use lograft_storage::LogReport;
+use lograft_storage::{LogFailure, LogReport};
 use lograft_types::{EntryId, LogIndex};
 
 use crate::stale_directory::DiskWatermark;
@@ -79,7 +79,9 @@ pub enum HaltReason {
 impl HaltReason {
     /// Why the node must stop, if its log has failed.
     pub fn of_log(report: &LogReport) -> Option<Self> {
-        let why = report.failed.clone()?;
-        Some(if report.is_directory_lost { Self::DirectoryLost(why) } else { Self::LogFailed(why) })
+        Some(match report.failed.clone()? {
+            LogFailure::Broken(why) => Self::LogFailed(why),
+            LogFailure::DirectoryLost(why) => Self::DirectoryLost(why),
+        })
     }
 }

@@ -40,4 +40,4 @@ pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};
 pub use recovery::Repair;
 pub use segment::{FORMAT_VERSION, Preparation, PreparedSegment};
-pub use writer::{LogReport, LogThread};
+pub use writer::{LogFailure, LogReport, LogThread};

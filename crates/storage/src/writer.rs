@@ -58,9 +58,23 @@ pub struct LogReport {
     pub took: (Duration, Duration),
     /// The log is closed after this failure, and nothing handed in after `persisted` may be promised: the
     /// process must end.
-    pub failed: Option<String>,
-    /// The failure is that the log's directory was removed, or another one was put in its place.
-    pub is_directory_lost: bool,
+    pub failed: Option<LogFailure>,
+}
+
+/// Why a log is closed, with the error in words.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LogFailure {
+    /// The disk has failed, or the thread: what the log holds is unknown.
+    Broken(String),
+    /// The log's directory was removed, or another one was put in its place.
+    DirectoryLost(String),
+}
+
+impl From<LogError> for LogFailure {
+    fn from(error: LogError) -> Self {
+        let why = error.to_string();
+        if error.is_directory_lost() { Self::DirectoryLost(why) } else { Self::Broken(why) }
+    }
 }
 
 impl LogReport {
@@ -282,7 +296,7 @@ impl<O: Os, F: Fn(LogReport)> Drop for Driver<O, F> {
     fn drop(&mut self) {
         // Without this report the owner would wait forever for a write to become durable.
         if thread::panicking() {
-            self.report(Some("the log thread panicked".to_owned()));
+            self.report(Some(LogFailure::Broken("the log thread panicked".to_owned())));
         }
     }
 }
@@ -291,10 +305,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     fn run(mut self) {
         self.report(None);
         if let Err(error) = self.work() {
-            (self.on_report)(LogReport {
-                is_directory_lost: error.is_directory_lost(),
-                ..self.state(Some(error.to_string()))
-            });
+            self.report(Some(error.into()));
             // Nothing is touched any more: the owner ends the process.
         }
         if let Some(Preparer { jobs, thread }) = self.preparer.take() {
@@ -414,13 +425,9 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
         }
     }
 
-    fn report(&mut self, failed: Option<String>) {
-        (self.on_report)(self.state(failed));
-        self.took = Default::default();
-    }
-
-    fn state(&self, failed: Option<String>) -> LogReport {
-        LogReport { persisted: self.persisted, took: self.took, failed, ..LogReport::of(&self.log) }
+    fn report(&mut self, failed: Option<LogFailure>) {
+        let took = std::mem::take(&mut self.took);
+        (self.on_report)(LogReport { persisted: self.persisted, took, failed, ..LogReport::of(&self.log) });
     }
 }
 

@@ -13,7 +13,7 @@ use std::path::Path;
 use lograft_mem_os::MemOs;
 use lograft_node::StartState;
 use lograft_os::Os as _;
-use lograft_storage::{Log, LogError, LogOptions, LogReport, RecoveredLog};
+use lograft_storage::{Log, LogError, LogFailure, LogOptions, LogReport, RecoveredLog};
 use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, WriteSeq};
 
 use super::ledger::{Image, Ledger};
@@ -182,7 +182,7 @@ impl Disk {
                 self.prepare();
                 self.report(None)
             }
-            Err(error) => self.report(Some(error.to_string())),
+            Err(error) => self.report(Some(error.into())),
         }
     }
 
@@ -195,7 +195,7 @@ impl Disk {
     pub(super) fn write_sync_marker(&mut self) -> LogReport {
         match self.log_mut().write_sync_marker() {
             Ok(()) => self.flush(),
-            Err(error) => self.report(Some(error.to_string())),
+            Err(error) => self.report(Some(error.into())),
         }
     }
 
@@ -214,7 +214,7 @@ impl Disk {
         self.os.free_bytes(Path::new(DIR)).unwrap_or(0)
     }
 
-    fn report(&self, failed: Option<String>) -> LogReport {
+    fn report(&self, failed: Option<LogFailure>) -> LogReport {
         LogReport { persisted: self.persisted, failed, ..LogReport::of(self.log()) }
     }
 

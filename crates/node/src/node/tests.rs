@@ -642,7 +642,8 @@ fn pitfall_54_a_shutdown_answers_every_waiter_by_what_is_known_of_it() {
 fn a_failed_log_stops_the_node_before_it_says_anything() {
     let mut bench = alone();
     let token = bench.ask(set("a", "1"));
-    bench.report.failed = Some("fdatasync: input/output error".to_owned());
+    bench.report.failed =
+        Some(lograft_storage::LogFailure::Broken("fdatasync: input/output error".to_owned()));
     bench.persist();
     assert!(matches!(bench.halt, Some(HaltReason::LogFailed(_))));
     assert_eq!(bench.response_to(token), None);

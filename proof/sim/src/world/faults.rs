@@ -363,7 +363,7 @@ impl World<'_> {
         let machine = &self.machines[at];
         let may_fail = machine.disk_is_full || machine.flush_will_fail || machine.disk_stops;
         if let Some(why) = failed.filter(|_| !may_fail) {
-            return Err(Violation::new(format!("n{} cannot write a sync marker: {why}", at + 1)));
+            return Err(Violation::new(format!("n{} cannot write a sync marker: {why:?}", at + 1)));
         }
         self.fall(at, Fall::Kill);
         Ok(())
