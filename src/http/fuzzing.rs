@@ -176,13 +176,11 @@ fn keeps_to(asked: &ClientRequest, limits: &Limits) {
         ClientRequest::Write(Command::Txn(txn)) => {
             assert_eq!(txn.check(), Ok(()), "no key may change twice");
         }
-        ClientRequest::Write(Command::Set { key, .. } | Command::Delete { key, .. }) => {
+        ClientRequest::Write(command) => {
+            let key = command.single_key().expect("leaders propose all other commands, no client does");
             assert!((1..=limits.max_key_bytes).contains(&key.len()), "a key of {} bytes", key.len());
             let bytes = asked.size_bytes();
             assert!(bytes - key.len() <= limits.max_value_bytes, "{bytes} bytes");
-        }
-        ClientRequest::Write(Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_)) => {
-            panic!("leaders propose that, no client does")
         }
         ClientRequest::Get { key, .. } => assert!((1..=limits.max_key_bytes).contains(&key.len())),
         ClientRequest::List { selection, .. } => {

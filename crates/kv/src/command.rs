@@ -65,7 +65,7 @@ pub enum Command {
     Checkpoint(Vec<Checkpoint>),
     /// Changes who may do what.
     Access(AccessChange),
-    /// Any of the first three, once.
+    /// A command on a single key or a transaction, once.
     Once(Once, Box<Command>),
     /// Any of the above, on behalf of this user.
     By(Signer, Box<Command>),
@@ -113,6 +113,22 @@ impl Command {
         match self {
             Self::By(signer, command) => (Some(signer), command),
             command => (None, command),
+        }
+    }
+
+    /// The key that it changes, if it is a command on a single key, without a user and without a request's id.
+    pub const fn single_key(&self) -> Option<&Bytes> {
+        match self {
+            Self::Set { key, .. } | Self::Delete { key, .. } => Some(key),
+            Self::Txn(_)
+            | Self::Forget { .. }
+            | Self::Bump { .. }
+            | Self::Grant { .. }
+            | Self::Revoke { .. }
+            | Self::Checkpoint(_)
+            | Self::Access(_)
+            | Self::Once(..)
+            | Self::By(..) => None,
         }
     }
 

@@ -154,8 +154,9 @@ impl Command {
         let command = match (command, value) {
             (SET, Some(value)) => Self::Set { key, value, if_mod_revision },
             (SET, None) => return Err(CommandError::Missing { command, field: "value" }),
-            (_, None) => Self::Delete { key, if_mod_revision },
-            (_, Some(_)) => return Err(CommandError::Unexpected { command, field: "value" }),
+            (DELETE, None) => Self::Delete { key, if_mod_revision },
+            (DELETE, Some(_)) => return Err(CommandError::Unexpected { command, field: "value" }),
+            _ => return Err(unknown(command)),
         };
         by(once(command, raw.request_id, raw.issued_revision)?, raw.user)
     }

@@ -176,8 +176,8 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
         3 => access_changes(key().boxed()).prop_map(Command::Access),
     ];
     let once = prop::option::weighted(0.2, (0..6_u64, prop::option::of(Just(Revision::new(1)))));
-    let command = (command, once).prop_map(|(command, once)| match (once, &command) {
-        (Some((id, issued)), Command::Set { .. } | Command::Delete { .. } | Command::Txn(_)) => {
+    let command = (command, once).prop_map(|(command, once)| match once {
+        Some((id, issued)) if command.single_key().is_some() || matches!(command, Command::Txn(_)) => {
             Command::Once(Once { id: format!("request {id}"), issued }, Box::new(command))
         }
         _ => command,

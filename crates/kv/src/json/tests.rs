@@ -231,7 +231,7 @@ proptest! {
         let json = command.encode();
         prop_assert_eq!(Command::decode(&json), Ok(command.clone()));
         let once = Once { id: "an \"id\"".to_owned(), issued: Some(Revision::new(7)) };
-        if matches!(command, Command::Set { .. } | Command::Delete { .. } | Command::Txn(_)) {
+        if command.single_key().is_some() || matches!(command, Command::Txn(_)) {
             let marked = Command::Once(once, Box::new(command.clone()));
             prop_assert_eq!(Command::decode(&marked.encode()), Ok(marked));
         }
@@ -246,6 +246,14 @@ proptest! {
         }
         let parsed: Result<serde_json::Map<String, serde_json::Value>, _> = serde_json::from_slice(&json);
         prop_assert!(parsed.is_ok(), "other parsers read it as JSON too");
+    }
+
+    /// Histories have every kind of command, with users and with ids.
+    #[test]
+    fn every_command_of_a_history_survives_its_encoding(history in crate::testing::history()) {
+        for command in history {
+            prop_assert_eq!(Command::decode(&command.encode()), Ok(command));
+        }
     }
 
     /// Whatever bytes come from a disk or a peer, decoding at worst returns an error.
