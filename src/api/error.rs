@@ -14,7 +14,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::check::Invalid;
-use crate::proto::{FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};
+use crate::proto::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};
 
 /// Longer keys are cut in messages about rights, which must fit into the headers of a response.
 const MAX_KEY_CHARS: usize = 100;
@@ -57,11 +57,21 @@ pub struct ApiError {
     pub disk_full: bool,
     /// Some members do not understand the request yet.
     pub needs_upgrade: bool,
+    /// The cluster of this node, if the request is meant for another one.
+    pub own_cluster: Option<ClusterId>,
 }
 
 impl ApiError {
     fn new(code: Code, message: impl Into<Cow<'static, str>>, certainty: Option<Certainty>) -> Self {
-        Self { code, message: message.into(), certainty, found: None, disk_full: false, needs_upgrade: false }
+        Self {
+            code,
+            message: message.into(),
+            certainty,
+            found: None,
+            disk_full: false,
+            needs_upgrade: false,
+            own_cluster: None,
+        }
     }
 
     /// The request is invalid, and sending it again is useless.
@@ -194,7 +204,7 @@ impl ApiError {
             "not applied: this node is of cluster {own}, and the request is for cluster {meant}: give a client the endpoints \
              of one cluster only"
         );
-        Self::new(Code::Unavailable, message, Some(Certainty::NotApplied))
+        Self { own_cluster: Some(own), ..Self::new(Code::Unavailable, message, Some(Certainty::NotApplied)) }
     }
 
     /// The node has a new data directory, and asks others whether their cluster exists. `missing`: those that have not said
@@ -478,6 +488,9 @@ impl From<ApiError> for Status {
         }
         if fault.needs_upgrade {
             status.metadata_mut().insert(NEEDS_UPGRADE, MetadataValue::from_static("true"));
+        }
+        if let Some(own) = fault.own_cluster {
+            status.metadata_mut().insert(CLUSTER_ID, MetadataValue::from(own.get()));
         }
         if let Some(found) = fault.found {
             status.metadata_mut().insert(FOUND_MOD_REVISION, MetadataValue::from(found.get()));

@@ -265,6 +265,32 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
 }
 
 #[tokio::test]
+async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_cluster() {
+    let (mut wiped, home) = (Port::open_in(CLUSTER).await, Port::open_in(CLUSTER).await);
+    let address = wiped.address;
+    let client = patient(&[address.to_string(), home.address.to_string()], Duration::from_secs(30));
+    client.set(set()).await.unwrap();
+    wiped.begin_shutdown();
+    wiped.ended().await;
+    let stray = Port::open_in_at(ClusterId::new(8), address).await;
+    client.set(set()).await.unwrap();
+    assert_eq!((stray.script.seen().len(), home.script.seen().len()), (0, 1));
+}
+
+#[tokio::test]
+async fn a_client_takes_another_cluster_once_all_of_its_endpoints_are_of_it() {
+    let mut lost = Port::open_in(CLUSTER).await;
+    let address = lost.address;
+    let client = patient(&[address.to_string()], Duration::from_secs(30));
+    client.set(set()).await.unwrap();
+    lost.begin_shutdown();
+    lost.ended().await;
+    let new = Port::open_in_at(ClusterId::new(8), address).await;
+    client.set(set()).await.unwrap();
+    assert_eq!(new.script.seen().len(), 1);
+}
+
+#[tokio::test]
 async fn what_a_watch_hears_says_nothing_about_other_endpoints() {
     let (home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();

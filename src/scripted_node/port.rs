@@ -27,6 +27,9 @@ use crate::port::{self, Audience, Grace};
 use crate::server::routes::{client_router, observer_router, peer_router};
 use crate::tls::Tls;
 
+/// A free port of this machine.
+const ANY_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
+
 /// Longer than any request of a test takes.
 const GRACE: Grace = Grace(Duration::from_secs(30));
 
@@ -53,10 +56,15 @@ impl Port {
 
     /// Of a node that is of this cluster.
     pub(crate) async fn open_in(cluster: ClusterId) -> Self {
+        Self::open_in_at(cluster, ANY_ADDRESS).await
+    }
+
+    /// The same at this address.
+    pub(crate) async fn open_in_at(cluster: ClusterId, address: SocketAddr) -> Self {
         let limits = Limits::default();
         let (api, script) = api(limits);
         let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
-        Self::serve(script, port.of_cluster(cluster)).await
+        Self::serve_at(script, port.of_cluster(cluster), address).await
     }
 
     /// With TLS.
@@ -90,7 +98,11 @@ impl Port {
     }
 
     async fn serve(script: Script, port: port::Port) -> Self {
-        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        Self::serve_at(script, port, ANY_ADDRESS).await
+    }
+
+    async fn serve_at(script: Script, port: port::Port, address: SocketAddr) -> Self {
+        let listener = Listener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tokio::spawn(port::serve(listener, port, async {

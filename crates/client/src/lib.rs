@@ -26,7 +26,7 @@
 //!   until the timeout, the error is [`Error::UnknownOutcome`]. A change of the members or of rights has no id, and **is
 //!   never sent again once it may have been made**.
 //! - If an endpoint is of another cluster than the one that responded last, it refuses the request by itself, and
-//!   nothing is read or written there.
+//!   nothing is read or written there. Only when all endpoints have refused does the client take another cluster.
 //! - An error names every endpoint that was tried, and what happened there.
 //!
 //! Caveat: endpoints are used in the order given, without load balancing.
@@ -42,6 +42,7 @@ mod endpoint;
 mod error;
 #[doc(hidden)]
 pub mod json;
+mod known_cluster;
 mod lease;
 mod lock;
 #[doc(hidden)]
@@ -56,8 +57,8 @@ mod watch;
 pub mod wording;
 mod write;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -93,7 +94,8 @@ pub mod v1 {
 pub const OUTCOME: &str = "lograft-outcome";
 /// Metadata of a failed condition: the key's mod_revision, 0 if the key does not exist.
 pub const FOUND_MOD_REVISION: &str = "lograft-found-mod-revision";
-/// The cluster that a request is meant for, as gRPC metadata and as an HTTP header. A node of another one refuses it.
+/// The cluster that a request is meant for, as gRPC metadata and as an HTTP header. A node of another one refuses it,
+/// and names its own in the same metadata.
 pub const CLUSTER_ID: &str = "lograft-cluster-id";
 /// Metadata of a request that some members do not understand yet: its value is `true`.
 pub const NEEDS_UPGRADE: &str = "lograft-needs-upgrade";
@@ -166,8 +168,8 @@ pub struct Client {
     in_use: Arc<AtomicUsize>,
     /// The newest revision in the response to a write.
     heard: Arc<AtomicU64>,
-    /// The position of the endpoint that responded last, and its cluster.
-    cluster: Arc<Mutex<Option<(usize, u64)>>>,
+    /// The cluster that requests are meant for.
+    cluster: Arc<known_cluster::KnownCluster>,
     /// Is told when a write is sent again.
     tell: fn(&str),
 }
@@ -374,8 +376,8 @@ impl Client {
             let (mut pauses, mut was_refused) = (Pauses::new(deadline), false);
             loop {
                 let failures = match self.race(deadline, ask).await {
-                    Ok((at, answer)) => {
-                        self.remember_cluster(at, call::cluster_of(&answer));
+                    Ok((_, answer)) => {
+                        self.cluster.responded(call::cluster_of(&answer));
                         return Ok(answer);
                     }
                     Err(failures) => failures,
@@ -439,10 +441,15 @@ impl Client {
         deadline: Instant,
     ) -> Result<A, Failure> {
         let patience = deadline.saturating_duration_since(Instant::now());
-        let called = timeout_at(deadline, call.send(channel, self.request(at, message, deadline))).await;
+        let called = timeout_at(deadline, call.send(channel, self.request(message, deadline))).await;
         let failure = match called {
             Ok(Ok(answer)) => return Ok(answer),
-            Ok(Err(status)) if !error::is_local(&status) => return Err(Failure::Status(status)),
+            Ok(Err(status)) if !error::is_local(&status) => {
+                if status.metadata().contains_key(CLUSTER_ID) {
+                    self.cluster.refused(at, self.endpoints.len());
+                }
+                return Err(Failure::Status(status));
+            }
             Ok(Err(status)) => Failure::of(status, patience),
             Err(_) => Failure::Silent(patience),
         };
@@ -507,10 +514,9 @@ impl Client {
     }
 
     /// The message with its remaining time, which the server respects, and with what names the user and the cluster.
-    fn request(&self, at: usize, message: Bytes, deadline: Instant) -> Request<Bytes> {
+    fn request(&self, message: Bytes, deadline: Instant) -> Request<Bytes> {
         let mut request = Request::new(message);
-        // The endpoint that responded last may have been restored from a backup, and then it is of a new cluster.
-        if let Some((_, cluster)) = self.cluster().filter(|(last, _)| *last != at) {
+        if let Some(cluster) = self.cluster.id() {
             request.metadata_mut().insert(CLUSTER_ID, cluster.into());
         }
         if let Some(authorization) = &self.authorization {
@@ -518,17 +524,6 @@ impl Client {
         }
         request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         request
-    }
-
-    fn cluster(&self) -> Option<(usize, u64)> {
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Notes of which cluster the endpoint is that has responded.
-    fn remember_cluster(&self, at: usize, cluster: Option<u64>) {
-        if let Some(cluster) = cluster {
-            *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Some((at, cluster));
-        }
     }
 
     fn deadline(&self) -> Instant {

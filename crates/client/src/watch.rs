@@ -55,7 +55,7 @@ impl Watch {
             match timeout(self.silence, next_message::<v1::WatchResponse>(stream)).await {
                 Ok(Ok(Some(response))) => {
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
-                    self.client.remember_cluster(at, cluster);
+                    self.client.cluster.responded(cluster);
                     go_on(&mut self.request, &response);
                     return Ok(response);
                 }

@@ -191,7 +191,7 @@ impl Client {
             let (until, encoded) = (attempts.next_deadline(), attempts.message.encoded());
             match self.call(at, channel, call, encoded, until).await {
                 Ok(answer) => {
-                    self.remember_cluster(at, cluster_of(&answer));
+                    self.cluster.responded(cluster_of(&answer));
                     return Ok(answer);
                 }
                 Err(failure @ Failure::NotConnected(_)) => unsent.push((address, failure)),
