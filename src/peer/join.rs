@@ -274,6 +274,16 @@ impl Newcomer {
     async fn ask_one(&self, place: usize) -> JoinAnswer {
         let (member, url) = &self.others[place];
         match ask(&self.dialer, member, url, self.question()).await {
+            // A founder is known by its incarnation for good, so that must not be noted under another name.
+            Ok(v1::JoinResponse { name, cluster_id, .. })
+                if self.would_found == Some(ClusterId::new(cluster_id))
+                    && !name.is_empty()
+                    && name != *member =>
+            {
+                JoinAnswer::Nothing(format!(
+                    "{name} is at its address: check the addresses of --initial-cluster"
+                ))
+            }
             Ok(response) => self.understand(response),
             Err(why) => JoinAnswer::Nothing(why),
         }
@@ -450,6 +460,8 @@ async fn ask(
 /// How a node answers its peers while it is new.
 #[derive(Clone, Debug)]
 pub struct NewcomerService {
+    /// Its name.
+    pub name: String,
     /// The cluster that it would found.
     pub would_found: Option<ClusterId>,
     /// The incarnation of its data directory.
@@ -479,6 +491,7 @@ impl Raft for NewcomerService {
             incarnation: self.incarnation,
             feature_level: self.feature_level,
             is_restored: self.is_restored,
+            name: self.name.clone(),
             ..v1::JoinResponse::default()
         }))
     }

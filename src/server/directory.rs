@@ -196,6 +196,7 @@ pub(super) async fn become_member(
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
     let service = NewcomerService {
+        name: config.name.clone(),
         would_found,
         incarnation: new.incarnation,
         feature_level: config.feature_level,
@@ -337,7 +338,7 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
     directory.check_log()?;
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
     // The disk reads the log while the processor loads the database file.
-    let fresh = Log::refresh(HostOs, directory.path())?;
+    let fresh = Log::refresh(HostOs, directory.path());
     let mut database = files.open(&meta.members)?;
     database.membership = database.membership.with_founders(&meta.founders);
     let options = LogOptions {
@@ -345,7 +346,7 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         max_segment_bytes: config.limits.max_segment_bytes,
         ..LogOptions::default()
     };
-    let examined = fresh.examine(identity, options, database.last());
+    let examined = fresh.and_then(|fresh| fresh.examine(identity, options, database.last()));
     let examined = examined.map_err(|error| damaged(directory.path(), &meta.name, &database, error))?;
     if let Some(before) = directory.upgrade(new_incarnation())? {
         info!(

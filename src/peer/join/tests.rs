@@ -200,3 +200,20 @@ fn who_lets_a_node_in_counts_more_than_a_member_that_lags() {
     );
     assert_eq!(settled(&[silent]), None);
 }
+
+#[tokio::test]
+async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
+    let (callers, _) = mpsc::channel(1);
+    let would_found = Some(CLUSTER);
+    let name = "n2".to_owned();
+    let n2 =
+        NewcomerService { name, would_found, incarnation: 12, feature_level: 8, is_restored: false, callers };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let server = tonic::transport::Server::builder().add_service(v1::raft_server::RaftServer::new(n2));
+    tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
+    let others = vec![("n1".to_owned(), url.clone()), ("n2".to_owned(), url)];
+    let answers = Newcomer { others, ..newcomer(would_found) }.ask_all().await;
+    assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("n2 is at its address")));
+    assert!(matches!(&answers[1].1, JoinAnswer::MayFound { own, .. } if own.incarnation == 12));
+}
