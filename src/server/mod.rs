@@ -15,7 +15,7 @@ pub(crate) mod systemd;
 use std::net::SocketAddr;
 use std::num::NonZero;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt;
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
@@ -42,6 +42,7 @@ use crate::peer::{Dialer, Neighbours, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::proto::v1::raft_server::RaftServer;
 use crate::tasks::blocking;
+use crate::tls::today;
 
 pub use directory::found_directory;
 pub(crate) use directory::{check_backup, check_standing, new_incarnation, open_directory};
@@ -350,6 +351,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         name: meta.name.clone(),
         client_urls: client_urls(config),
         is_restored: meta.restored_from.is_some(),
+        started_us: today().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
         listed_peers: address::listed_peers(config, meta),
         peers_are_proved: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),

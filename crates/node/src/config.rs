@@ -22,6 +22,9 @@ pub struct NodeConfig {
     pub client_urls: Vec<String>,
     /// Its cluster was restored from a backup.
     pub is_restored: bool,
+    /// When it started, in microseconds since 1970 by the clock of its machine. Only the first revision of a restored cluster
+    /// depends on it.
+    pub started_us: u64,
     /// Where its settings say that members are: names and peer URLs. They help if a configuration has a wrong one.
     pub listed_peers: Vec<(String, String)>,
     /// Whether peers prove who they are, with certificates. If they do, two leaders of one term stop the node, because one
@@ -51,6 +54,7 @@ impl NodeConfig {
             name: name.to_owned(),
             client_urls: Vec::new(),
             is_restored: false,
+            started_us: 0,
             listed_peers: Vec::new(),
             peers_are_proved: true,
             has_peer_tls: true,

@@ -17,16 +17,21 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::cluster_view::ClusterView;
-use crate::disk_probe::{self, DiskProbe, ProbeResult};
+use crate::disk_probe::{self, ChangeCause, DiskProbe, DiskProbes, ProbeResult};
 use crate::memberships::configuration;
 use crate::peer::Refusal;
-use crate::pending::WaiterId;
 
-/// A restored cluster begins at least this many revisions after its backup, and at most twice as many.
+/// If its clock is of no use, a restored cluster begins at least this many revisions after its backup, and at most twice as
+/// many.
 ///
 /// 2^40: no cluster writes as much between a backup and its end. After a thousand restores, revisions are still exact where
 /// JSON numbers are floating-point ones.
 const REVISION_GAP: u64 = 1 << 40;
+
+/// A clock that says more is wrong, and would use up the revisions that are exact in JSON.
+///
+/// 2^52: the year 2112.
+const MAX_CLOCK_US: u64 = 1 << 52;
 
 /// What to do about a request for changes.
 #[derive(Debug)]
@@ -87,12 +92,17 @@ impl Reconfiguration {
     /// On a leader: the command that raises the revision, if this restored cluster has just begun. It must be proposed
     /// before any other.
     ///
-    /// Clients may still know revisions of the life that was lost, in conditions and as positions of watches. The log
-    /// decides on the new revision, so that all members agree on it, and chance makes it another one each time.
+    /// Clients may still know revisions of the lives that were lost: in conditions, as positions of watches, and as the fencing
+    /// numbers of locks. An earlier restore of the same backup may have been one of those lives, and only the clock tells of
+    /// it. So the new revision is the time in microseconds, which no cluster overtakes by writing. The log decides on it,
+    /// so that all members agree.
     pub(crate) fn revision_bump(&mut self, view: ClusterView<'_>, revision: Revision) -> Option<Command> {
         self.must_raise_revision(view).then(|| {
-            let gap = REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
-            Command::Bump { revision: Revision::new(revision.get() + gap) }
+            let now_us = view.config.started_us + view.now_ms * 1000;
+            let is_plausible = (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_US).contains(&now_us);
+            // Chance at least makes it another one each time.
+            let by_chance = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
+            Command::Bump { revision: Revision::new(if is_plausible { now_us } else { by_chance }) }
         })
     }
 

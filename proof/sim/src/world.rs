@@ -513,6 +513,7 @@ impl<'t> World<'t> {
             name: self.machines[at].name.clone(),
             client_urls: Vec::new(),
             is_restored: false,
+            started_us: 0,
             // Whoever starts a node knows where the machines are.
             listed_peers: self
                 .machines

@@ -600,6 +600,23 @@ fn a_restored_cluster_raises_its_revision_before_anybody_writes() {
 }
 
 #[test]
+fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
+    let first_revision = |started_us| {
+        let mut bench = Bench::of(&[N1]);
+        (bench.node.config.is_restored, bench.node.config.started_us) = (true, started_us);
+        let first = bench.ask(set("k", "v"));
+        bench.ticks(160);
+        (0..4).for_each(|_| bench.persist());
+        bench.applied(first).expect("it was written").get()
+    };
+    let (year_2027, minute) = (1_798_761_600_000_000, 60_000_000);
+    assert_eq!(first_revision(year_2027 + minute), first_revision(year_2027) + minute);
+    for wrong_clock in [minute, 1000 * year_2027] {
+        assert!((REVISION_GAP..3 * REVISION_GAP).contains(&first_revision(wrong_clock)), "{wrong_clock}");
+    }
+}
+
+#[test]
 fn a_restored_cluster_raises_its_revision_on_full_disks_too() {
     let mut bench = Bench::of(&[N1]);
     bench.node.config.is_restored = true;
