@@ -20,6 +20,7 @@ use lograft_types::{LeaseId, level};
 use tokio::time::{Duration, Instant, sleep};
 
 use super::offload::{KEY_BYTES, offload};
+use super::work::{self, Work};
 use super::{Api, ApiError, CONFIRMED_WITHIN, Certainty};
 use crate::budget;
 use crate::budget::tenants::Tenant;
@@ -406,7 +407,10 @@ impl Api {
         loop {
             let sent = self.signed(command, timeout).await?;
             let request = ClientRequest::Write(sent.clone());
-            let answer = self.audited(request, timeout, |effect| Act::of(&sent, effect)).await?;
+            // A leader sends a long response to its follower whether the client waits for it or not.
+            let room = budget::lend_room().map(|room| Work::new(room, self.handle.clone()));
+            let answer =
+                work::after(room, self.audited(request, timeout, |effect| Act::of(&sent, effect)).await)?;
             let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = &answer.body else {
                 return Ok(answer);
             };

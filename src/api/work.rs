@@ -1,4 +1,4 @@
-//! The work that large transactions are for all nodes.
+//! The work that large transactions are for all nodes, and that goes on when their clients have left.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +33,12 @@ const UNSEEN_SHARE: usize = 32;
 /// The pause before the nodes are asked again whether the work is done.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// A user's share of it. If it is dropped, as when the client hangs up or has set little time, the nodes may still have the
-/// work before them: then it is given back once they have done it.
+/// What a write holds of a budget: its share of the work, or the room for its response. If this is dropped, as when the client
+/// hangs up or has set little time, the nodes may still have the work before them, and the leader's response may be on its
+/// way. Then it is given back once they are done.
 #[derive(Debug)]
-pub(super) struct Work {
-    share: Option<Share>,
+pub(super) struct Work<T: Send + 'static = Share> {
+    share: Option<T>,
     handle: NodeHandle,
 }
 
@@ -81,8 +82,8 @@ impl Api {
     }
 }
 
-impl Work {
-    pub(super) fn new(share: Share, handle: NodeHandle) -> Self {
+impl<T: Send + 'static> Work<T> {
+    pub(super) fn new(share: T, handle: NodeHandle) -> Self {
         Self { share: Some(share), handle }
     }
 
@@ -93,7 +94,7 @@ impl Work {
 }
 
 /// Ends what an answer is known to end. The rest of it goes on counting: see [`Work`].
-pub(super) fn after<T>(work: Option<Work>, answer: Result<T, ApiError>) -> Result<T, ApiError> {
+pub(super) fn after<T: Send, A>(work: Option<Work<T>>, answer: Result<A, ApiError>) -> Result<A, ApiError> {
     let is_over = answer.as_ref().err().is_none_or(|error| error.certainty == Some(Certainty::NotApplied));
     if let Some(work) = work.filter(|_| is_over) {
         work.finish();
@@ -101,7 +102,7 @@ pub(super) fn after<T>(work: Option<Work>, answer: Result<T, ApiError>) -> Resul
     answer
 }
 
-impl Drop for Work {
+impl<T: Send + 'static> Drop for Work<T> {
     fn drop(&mut self) {
         let Some(share) = self.share.take() else { return };
         // Without a runtime, the program ends.
@@ -131,11 +132,14 @@ async fn may_lie_ahead(handle: &NodeHandle) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
     use lograft_kv::{KeyRange, Op};
     use lograft_node::Limits;
 
     use super::*;
     use crate::budget::tenants::Tenant;
+    use crate::budget::{ConnectionBudget, RequestBudget};
+    use crate::proto::v1;
     use crate::scripted_node::{api, node};
 
     #[tokio::test]
@@ -155,6 +159,26 @@ mod tests {
         while pool.taken_by(somebody) > 0 {
             tokio::task::yield_now().await;
         }
+    }
+
+    #[tokio::test]
+    async fn the_room_for_a_response_outlives_a_client_that_hangs_up() {
+        let limits = Limits::default();
+        let (api, script) = api(limits);
+        let set = |prev_kv| v1::SetRequest { key: "k".to_owned(), prev_kv, ..Default::default() };
+        api.set(set(false), None).await.unwrap();
+        script.hold();
+        let connection = Arc::new(ConnectionBudget::new(RequestBudget::new(&limits), None));
+        let has_room_for = limits.max_pending_bytes / limits.max_value_bytes;
+        for _ in 0..2 * has_room_for {
+            let ticket = connection.begin(&axum::http::Request::new(())).unwrap();
+            assert!(ticket.scope(api.set(set(true), None)).now_or_never().is_none());
+            tokio::task::yield_now().await;
+        }
+        let returns =
+            |(request, _): &(ClientRequest, u64)| matches!(request, ClientRequest::Write(Command::Txn(_)));
+        let sent = script.seen().into_iter().filter(returns).count();
+        assert!((1..=has_room_for).contains(&sent), "{sent} were sent");
     }
 
     #[tokio::test]

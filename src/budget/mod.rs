@@ -27,7 +27,7 @@ pub(crate) mod tenants;
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::http::Request;
@@ -170,6 +170,22 @@ pub(crate) struct RequestTicket {
 pub(crate) struct ReceivedBytes {
     total: usize,
     share: Option<Share>,
+}
+
+/// The room for a response, while the request is with the node. When this is dropped, the request has it again.
+#[derive(Debug)]
+pub(crate) struct LentRoom {
+    room: Option<Room>,
+    /// Weak: the request may end before the node is done with it.
+    ticket: Weak<RequestTicket>,
+}
+
+impl Drop for LentRoom {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.ticket.upgrade() {
+            *ticket.room.lock().unwrap_or_else(PoisonError::into_inner) = self.room.take();
+        }
+    }
 }
 
 /// Bytes of the sending budget.
@@ -469,6 +485,15 @@ pub(crate) async fn for_response(
         Ok(ticket) if bytes > SMALL_BYTES => ticket.take_room(tenant(), bytes, until).await,
         _ => Ok(()),
     }
+}
+
+/// Takes the room that [`for_response`] has found for the request that is being served, so that it can outlive the request.
+pub(crate) fn lend_room() -> Option<LentRoom> {
+    let lend = |ticket: &Arc<RequestTicket>| {
+        let room = ticket.room.lock().unwrap_or_else(PoisonError::into_inner).take()?;
+        Some(LentRoom { room: Some(room), ticket: Arc::downgrade(ticket) })
+    };
+    TICKET.try_with(lend).ok()?
 }
 
 /// A stream that is being served.
