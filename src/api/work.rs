@@ -126,6 +126,8 @@ async fn may_lie_ahead(handle: &NodeHandle) -> bool {
     let entry = Command::Delete { key: Bytes::from_static(b"\0"), if_mod_revision: never };
     match handle.request(ClientRequest::Write(entry), None).await {
         Ok(_) | Err(RequestError::ShuttingDown) => false,
+        // Nothing is on its way after so long, and the stale reads that are left without a majority need the room.
+        Err(RequestError::NoLeader { .. }) => false,
         Err(_) => true,
     }
 }
@@ -157,6 +159,18 @@ mod tests {
         assert_eq!(pool.taken_by(somebody), 1, "nobody knows yet");
         script.release();
         while pool.taken_by(somebody) > 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    #[tokio::test]
+    async fn nothing_is_held_for_as_long_as_there_is_no_leader() {
+        let (handle, script) = node(Limits::default());
+        let (pool, somebody) = (Pool::new(4), Tenant::default());
+        script.fail_with(RequestError::NoLeader { waited_ms: 5000 });
+        drop(Work::new(pool.take(somebody, 1).expect("there is room"), handle));
+        while pool.taken_by(somebody) > 0 {
+            assert!(script.seen().len() <= 1, "it asks again");
             tokio::task::yield_now().await;
         }
     }
