@@ -444,7 +444,7 @@ fn name_of(json: &[u8]) -> Option<Text<'_>> {
     Some(named.command)
 }
 
-/// A field's bytes, from whichever form is present.
+/// A field's bytes, from whichever form is present, in an allocation of exactly their size: the store keeps it.
 fn bytes_of(
     command: &'static str,
     field: &'static str,
@@ -454,9 +454,9 @@ fn bytes_of(
     match (text, base64) {
         (None, None) => Ok(None),
         (Some(_), Some(_)) => Err(CommandError::Ambiguous { command, field }),
-        (Some(Text(text)), None) => Ok(Some(Bytes::from(text.into_owned()))),
+        (Some(Text(text)), None) => Ok(Some(Bytes::from(text.into_owned().into_bytes().into_boxed_slice()))),
         (None, Some(Text(base64))) => match STANDARD.decode(base64.as_bytes()) {
-            Ok(bytes) => Ok(Some(Bytes::from(bytes))),
+            Ok(bytes) => Ok(Some(Bytes::from(bytes.into_boxed_slice()))),
             Err(error) => Err(CommandError::Base64 { field, reason: error.to_string() }),
         },
     }

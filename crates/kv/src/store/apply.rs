@@ -316,8 +316,8 @@ impl Store {
         };
         let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
         let stored = match (value, before) {
-            // The command's value may be a slice of a much larger buffer.
-            (Some(value), _) => StoredValue::new(key, versioned(Bytes::copy_from_slice(value))),
+            // The command was just decoded, so its value is no slice of a larger buffer.
+            (Some(value), _) => StoredValue::new(key, versioned(value.clone())),
             (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
             (None, None) => StoredValue::new(key, versioned(Bytes::new())),
         };

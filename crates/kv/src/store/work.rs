@@ -77,7 +77,7 @@ impl Store {
             Command::Forget { through } => self.deletions.count_until(*through, most),
             Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
             Command::Txn(txn) => self.touches_by(txn, most),
-            // Its value may be hashed again, or returned.
+            // Any command on a single key but SET and DELETE, which are not decoded: it may hash the value again.
             command => {
                 let stored = command.single_key().and_then(|key| self.get(key));
                 stored.map_or(0, |stored| stored.value.len() / HASHED_BYTES)
