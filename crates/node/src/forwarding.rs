@@ -59,10 +59,20 @@ impl Forwarding {
         of_peers.map(|(id, _)| id).collect()
     }
 
+    /// This node leads now, whether that is another one or this one. Returns its predecessor, if that is news.
+    pub(crate) fn led_by(&mut self, leader: NodeId) -> Option<NodeId> {
+        let former = self.leader.replace(leader);
+        if former == Some(leader) {
+            return None;
+        }
+        self.is_refused = false;
+        former
+    }
+
     /// Moves the parked requests on to this leader. Returns the messages for it.
     pub(crate) fn forward(&mut self, to: NodeId, pending: &mut Pending) -> Vec<Forward> {
         let mut forwards = Vec::new();
-        let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes(to)).map(|(id, _)| id).collect();
+        let writes: Vec<_> = pending.parked(Kind::Write).take(self.writes()).map(|(id, _)| id).collect();
         forwards.extend(writes.into_iter().filter_map(|waiter| forward_one(to, waiter, pending)));
 
         if let Some(timeout_ms) = pending.parked(Kind::Read).map(|(_, waiter)| pending.left_ms(waiter)).max()
@@ -101,11 +111,8 @@ impl Forwarding {
         }
     }
 
-    /// How many writes may be sent to this leader now.
-    fn writes(&mut self, to: NodeId) -> usize {
-        if self.leader.replace(to) != Some(to) {
-            self.is_refused = false;
-        }
+    /// How many writes may be sent to the leader now.
+    fn writes(&mut self) -> usize {
         if !self.is_refused {
             return usize::MAX;
         }

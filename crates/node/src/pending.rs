@@ -329,6 +329,11 @@ impl Pending {
         id
     }
 
+    /// The forwarded messages that have no response yet.
+    pub(crate) fn open_forwards(&self) -> Vec<ForwardId> {
+        self.forwarded.keys().copied().collect()
+    }
+
     pub(crate) fn take_forwarded(&mut self, id: ForwardId) -> Option<ForwardedFor> {
         self.forwarded.remove(&id)
     }

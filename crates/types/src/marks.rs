@@ -115,6 +115,7 @@ marks! {
     WaiterReplaced: "a waiter's entry was replaced by another leader's",
     WriteExpired: "a write times out while it is in the log: its outcome is unknown",
     ForwardLost: "a forwarded write is lost with its link: its outcome is unknown",
+    ForwardTakenBack: "a forwarded request is taken back from a silent leader that was replaced",
     AskedAgain: "a request that the leader did not accept is sent again",
     LeaderAsked: "a leader that takes nothing is asked with one write a tick",
     LogFull: "a write is refused because the disk is full",

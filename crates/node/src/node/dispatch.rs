@@ -14,7 +14,7 @@ use super::Node;
 use super::step::StepPayloads;
 use crate::credit;
 use crate::credit::Admission;
-use crate::event::{Effects, ForwardRequest, ForwardToken};
+use crate::event::{Effects, ForwardFailure, ForwardRequest, ForwardToken};
 use crate::feature_level::check_level;
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
@@ -146,6 +146,7 @@ impl Node {
     /// Moves all parked requests on.
     pub(super) fn dispatch(&mut self, effects: &mut Effects) {
         self.end_handovers(effects);
+        self.take_back_forwards(effects);
         if self.raft.is_leader() {
             self.hand_over_parked(effects);
             self.configure_if_due(effects);
@@ -162,6 +163,24 @@ impl Node {
             if let Some(leader) = self.raft.leader() {
                 effects.forwards.extend(self.forwarding.forward(leader, &mut self.pending));
             }
+        }
+    }
+
+    /// Stops waiting for a leader that fell silent and was replaced. Its link breaks only after two election timeouts. A leader
+    /// that has handed over was heard until then, and still answers.
+    fn take_back_forwards(&mut self, effects: &mut Effects) {
+        let former = self.raft.leader().and_then(|leader| self.forwarding.led_by(leader));
+        let Some(silent_ms) = former.and_then(|former| self.peers.silent_ms(former, self.pending.now_ms()))
+        else {
+            return;
+        };
+        if silent_ms < self.config.election_timeout_ms() / 2 {
+            return;
+        }
+        for id in self.pending.open_forwards() {
+            mark!(ForwardTakenBack);
+            let reason = format!("the leader was silent for {silent_ms} ms, and another one was elected");
+            self.on_forward_done(id, Err(ForwardFailure::Lost { reason }), effects);
         }
     }
 

@@ -146,6 +146,37 @@ fn a_follower_forwards_and_answers_with_the_leaders_outcome_once_it_has_applied_
 }
 
 #[test]
+fn what_waits_for_a_silent_leader_is_taken_back_as_soon_as_another_one_leads() {
+    let mut bench = of_three();
+    bench.turn([handshake(N2, lograft_types::level::CURRENT)]);
+    bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+    let write = bench.ask(set("a", "1"));
+    bench.ask(get("a", Consistency::Linearizable));
+    bench.forwards.clear();
+    bench.ticks(100);
+    bench.peer(N3, append(N3, 2, (0, 0), Vec::new(), 0));
+    assert!(matches!(bench.error(write), Some(RequestError::UnknownOutcome { .. })));
+    bench.ticks(1);
+    let sent_again: Vec<_> = bench.forwards.iter().map(|forward| (forward.to, &forward.request)).collect();
+    assert_eq!(sent_again, [(N3, &ForwardRequest::ReadIndex)], "the write may have been applied");
+}
+
+#[test]
+fn a_leader_that_has_handed_over_still_answers_what_was_forwarded_to_it() {
+    let mut bench = of_three();
+    bench.turn([handshake(N2, lograft_types::level::CURRENT)]);
+    bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+    let write = bench.ask(set("a", "1"));
+    let forward = bench.forwards.pop().expect("a forward");
+    bench.peer(N3, append(N3, 2, (0, 0), Vec::new(), 0));
+    bench.ticks(60);
+    bench.turn([Event::ForwardDone { id: forward.id, result: Err(ForwardFailure::NotTaken) }]);
+    bench.ticks(1);
+    assert_eq!(bench.response_to(write), None);
+    assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N3));
+}
+
+#[test]
 fn a_write_that_the_leader_has_applied_never_fails_at_a_follower_that_lags() {
     let mut bench = of_three();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
