@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use lograft::client::{Client, Options, v1};
+
 use crate::support::{Cluster, Node, free_ports, run};
 
 fn wipe(node: &mut Node) {
@@ -166,4 +168,28 @@ async fn the_doctor_tells_two_clusters_apart() {
     let endpoints = clusters.each_ref().map(|cluster| format!("127.0.0.1:{}", cluster.nodes[0].client_port));
     let (code, said, _) = run(&["doctor", "--endpoints", &endpoints.join(",")]);
     assert!(code == 1 && said.contains("clusters"), "{code}: {said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    node.eventually_sets("k", "old").await;
+    let endpoints = vec![format!("127.0.0.1:{}", node.client_port)];
+    let client = Client::new(&Options { endpoints, ..Options::default() }).unwrap();
+    let mut watch =
+        client.watch(v1::WatchRequest { key: "k".to_owned(), initial: true, ..Default::default() });
+    while watch.next().await.unwrap().complete_revision == 0 {}
+    wipe(node);
+    node.flags.push("--initial-cluster-token=second".to_owned());
+    node.start();
+    for key in ["k", "a", "b", "c"] {
+        node.eventually_sets(key, "new").await;
+    }
+    let mut response = watch.next().await.unwrap();
+    assert!(response.restart, "{response:?}");
+    while response.events.is_empty() {
+        response = watch.next().await.unwrap();
+    }
+    assert_eq!(response.events[0].kv.as_ref().unwrap().value, "new");
 }

@@ -13,7 +13,8 @@ use super::{Client, Error, Pauses, v1};
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// A watch. If its node is lost, cut off or stops, it goes on at the next endpoint where it was. No change is told twice,
-/// and none is left out; after a long time without any node, the difference is told instead.
+/// and none is left out; after a long time without any node, the difference is told instead. If another cluster has taken
+/// the place of its own, it starts over.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
@@ -22,13 +23,15 @@ pub struct Watch {
     /// From the endpoint with this position. Other calls may have left that endpoint meanwhile.
     stream: Option<(usize, Streaming<Bytes>)>,
     silence: Duration,
+    /// The cluster whose revisions the request names.
+    cluster: Option<u64>,
 }
 
 impl Client {
     /// Begins a watch, which connects when first used.
     pub fn watch(&self, request: v1::WatchRequest) -> Watch {
         let request = v1::WatchRequest { progress: true, ..request };
-        Watch { client: self.clone(), request, stream: None, silence: SILENCE }
+        Watch { client: self.clone(), request, stream: None, silence: SILENCE, cluster: None }
     }
 }
 
@@ -56,6 +59,11 @@ impl Watch {
                 Ok(Ok(Some(response))) => {
                     let cluster = response.header.as_ref().map(|header| header.cluster_id);
                     self.client.cluster.responded(cluster);
+                    if self.cluster.is_some_and(|own| Some(own) != cluster) && !response.restart {
+                        self.start_over()?;
+                        continue;
+                    }
+                    self.cluster = cluster;
                     go_on(&mut self.request, &response);
                     return Ok(response);
                 }
@@ -72,6 +80,20 @@ impl Watch {
             self.stream = None;
             self.client.leave(at);
         }
+    }
+
+    /// Another cluster has taken the position for one of its own. Asks for all that is there instead.
+    fn start_over(&mut self) -> Result<(), Error> {
+        self.stream = None;
+        if self.request.no_net {
+            return Err(Error::Invalid(
+                "the changes are gone: another cluster is at these endpoints now".to_owned(),
+            ));
+        }
+        self.cluster = None;
+        self.request.position.clear();
+        (self.request.initial, self.request.from_revision) = (true, 0);
+        Ok(())
     }
 }
 
