@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use lograft::client::{Client, Options, v1};
+use lograft::client::{Client, Error, Options, v1};
 
 use crate::support::{Cluster, Node, free_ports, run};
 
@@ -180,6 +180,9 @@ async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
     let mut watch =
         client.watch(v1::WatchRequest { key: "k".to_owned(), initial: true, ..Default::default() });
     while watch.next().await.unwrap().complete_revision == 0 {}
+    let unused =
+        v1::WatchRequest { key: "k".to_owned(), from_revision: 3, no_net: true, ..Default::default() };
+    let mut unused = client.watch(unused);
     wipe(node);
     node.flags.push("--initial-cluster-token=second".to_owned());
     node.start();
@@ -192,4 +195,6 @@ async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
         response = watch.next().await.unwrap();
     }
     assert_eq!(response.events[0].kv.as_ref().unwrap().value, "new");
+    let ended = unused.next().await;
+    assert!(matches!(ended, Err(Error::Invalid(_))), "it must leave nothing out: {ended:?}");
 }

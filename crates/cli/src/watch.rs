@@ -132,7 +132,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
 fn gap(response: &v1::WatchResponse, wants_changes: bool, is_difference: bool) -> Option<&'static str> {
     if response.restart && wants_changes {
         return Some(
-            "the watch is too far behind, or the cluster was restored: what is there now follows, and not what was deleted meanwhile",
+            "the watch is too far behind, or the cluster was restored or replaced: what is there now follows, and not what was deleted meanwhile",
         );
     }
     (response.net && !response.restart && !is_difference).then_some(

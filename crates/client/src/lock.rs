@@ -255,8 +255,11 @@ impl Lock {
                 }
                 found => found?,
             };
+            let is_own = |kv: &v1::KeyValue| {
+                kv.create_revision == self.revision && kv.raw_key() == self.key.as_bytes()
+            };
             let mut line = line.iter();
-            if line.next().is_none_or(|own| own.create_revision != self.revision) || *is_deleted.borrow() {
+            if !line.next().is_some_and(is_own) || *is_deleted.borrow() {
                 let why = "its place in line is gone: its lease was revoked, or its key deleted or set by somebody else";
                 return Err(Error::Failed(format!("{}: {why}", self.name)));
             }

@@ -28,10 +28,12 @@ pub struct Watch {
 }
 
 impl Client {
-    /// Begins a watch, which connects when first used.
+    /// Begins a watch, which connects when first used. A revision or a position in the request counts as one of the cluster that
+    /// has last responded to this client, or else of the first one that does.
     pub fn watch(&self, request: v1::WatchRequest) -> Watch {
         let request = v1::WatchRequest { progress: true, ..request };
-        Watch { client: self.clone(), request, stream: None, silence: SILENCE, cluster: None }
+        let cluster = self.cluster.id().filter(|_| request.from_revision > 0 || !request.position.is_empty());
+        Watch { client: self.clone(), request, stream: None, silence: SILENCE, cluster }
     }
 }
 
