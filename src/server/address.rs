@@ -83,8 +83,8 @@ enum Source {
 
 impl OwnAddress {
     /// A default address never moves a member that others can reach. A displaced member has always moved: it could not start
-    /// otherwise.
-    pub(super) fn of(config: &ServerConfig, meta: &Meta) -> Self {
+    /// otherwise. `configured`: where its newest configuration says that it is.
+    pub(super) fn of(config: &ServerConfig, meta: &Meta, configured: Vec<String>) -> Self {
         let displaced = (meta.standing == Standing::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
         // Without either, it may be where it listens, if others can mean this machine by that.
@@ -117,11 +117,12 @@ impl OwnAddress {
         });
         let mut peer_urls: Vec<_> = stated.iter().map(|stated| stated.moved.peer_url.clone()).collect();
         if given.is_none() {
-            peer_urls.extend(
-                known_peer_urls(meta)
-                    .into_iter()
-                    .filter(|known| Some(known) != url.map(HttpUrl::to_string).as_ref()),
-            );
+            // After a move by `member update`, only the configuration knows. A later one may be wrong.
+            for known in known_peer_urls(meta).into_iter().chain(configured) {
+                if !peer_urls.contains(&known) {
+                    peer_urls.push(known);
+                }
+            }
         }
         let listens: Vec<_> = config.listen_peer_urls.iter().map(HttpUrl::to_string).collect();
         let run_id = rand::random_range(1..=u64::MAX);

@@ -104,10 +104,12 @@ impl Server {
         let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
         let (client_addresses, peer_addresses) = (listeners.client_addresses(), listeners.peer_addresses());
 
-        let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
-        let introduction = introduction(&node, &own_address);
+        let node = node_config(&config, meta);
         let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
-        let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
+        let (actor, handle, peer_handle, outlets) =
+            Actor::new(node.clone(), disk, log_reports, Arc::clone(&metrics));
+        let own_address = OwnAddress::of(&config, meta, actor.configured_peer_urls());
+        let introduction = introduction(&node, &own_address);
 
         let (stop_ports, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id)).knowing(handle.feed());
