@@ -59,7 +59,7 @@ impl Forwarding {
         of_peers.map(|(id, _)| id).collect()
     }
 
-    /// This node leads now, whether that is another one or this one. Returns its predecessor, if that is news.
+    /// Notes who leads now, which may be this node. Returns the former leader, if the leader has changed.
     pub(crate) fn led_by(&mut self, leader: NodeId) -> Option<NodeId> {
         let former = self.leader.replace(leader);
         if former == Some(leader) {

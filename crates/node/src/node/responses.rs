@@ -151,7 +151,8 @@ impl Node {
         }
     }
 
-    /// Answers a read for which the map is fresh enough, or a forwarded write that the map now holds. Returns how many keys the read has listed.
+    /// Answers a read for which the map is fresh enough, or a forwarded write that the map now holds. Returns how
+    /// many keys the read has listed.
     pub(super) fn answer_read(&mut self, waiter: WaiterId, effects: &mut Effects) -> usize {
         if self.pending.get(waiter).is_some_and(|waiter| waiter.operation.kind() == Kind::Lease) {
             self.answer_lease(waiter, effects);
