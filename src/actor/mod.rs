@@ -235,12 +235,6 @@ impl Actor {
         (actor, handle, peer_handle, begins)
     }
 
-    /// Where the newest configuration says that this node is.
-    pub(crate) fn configured_peer_urls(&self) -> Vec<String> {
-        let own = self.node.status().members.into_iter().find(|member| member.id == self.identity.node);
-        own.map(|member| member.peer_urls).unwrap_or_default()
-    }
-
     /// Runs until `stop` completes, or until the node must not go on.
     pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
         let mut stop = std::pin::pin!(stop);

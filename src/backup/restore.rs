@@ -123,6 +123,7 @@ pub fn restore(
         founded_alone_s: None,
         replaces: Some(backup.header().cluster),
         peer_url: None,
+        reached_at: None,
         restored_from: Some(backup.id()),
     })?;
     Ok(RestoreReport {

@@ -352,8 +352,8 @@ fn handshake(hello: &v1::HandshakeRequest) -> &'static str {
             // A missing `heard` and an empty one mean the same.
             let hello =
                 v1::HandshakeRequest { heard: Some(hello.heard.unwrap_or_default()), ..hello.clone() };
-            let is_search = hello.is_search;
-            assert_eq!(v1::HandshakeRequest { version, is_search, ..again }, hello);
+            let (is_search, url) = (hello.is_search, hello.url.clone());
+            assert_eq!(v1::HandshakeRequest { version, is_search, url, ..again }, hello);
             let response = wire::handshake_response_to_wire(envelope, said.clone(), heard);
             assert_eq!(wire::introduction!(response), said);
             "handshake"

@@ -36,6 +36,7 @@ use tonic::{Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
+use super::introduction::OwnIntroduction;
 use super::wire;
 use crate::actor::{ActorGone, Outbox, Parcel, PeerHandle};
 use crate::proto::v1;
@@ -72,7 +73,7 @@ pub struct Link {
     /// Reads entries that are no longer in memory.
     pub reader: LogReader<HostOs>,
     /// What this node says about itself.
-    pub introduction: Introduction,
+    pub introduction: OwnIntroduction,
     /// How long a peer may be silent before it is considered dead.
     pub silence: Duration,
     /// How long heartbeats take to be answered.
@@ -244,9 +245,9 @@ impl Link {
             .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
         let of_peer = self.outbox.heard();
-        let hello = wire::handshake_to_wire(self.envelope(), self.introduction.clone(), of_peer);
+        let hello = wire::handshake_to_wire(self.envelope(), self.introduction.now(), of_peer);
         let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
-        let mut hello = Request::new(v1::HandshakeRequest { is_search, ..hello });
+        let mut hello = Request::new(v1::HandshakeRequest { is_search, url: url.to_owned(), ..hello });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
         let envelope: Envelope = wire::envelope!(answer);
@@ -295,8 +296,10 @@ impl Link {
         // The latest heartbeat, and when it left.
         let beat = Mutex::new((0, Instant::now()));
         let mut append_answers = client.append_entries(ReceiverStream::new(append_queue)).await?.into_inner();
-        let forward_stream =
-            wire::forward_stream(ReceiverStream::new(forward_queue), self.introduction.feature_level);
+        let forward_stream = wire::forward_stream(
+            ReceiverStream::new(forward_queue),
+            self.introduction.settled().feature_level,
+        );
         let forward_answers = client.forward(forward_stream).await?.into_inner();
         {
             let mut others = pin!(async {

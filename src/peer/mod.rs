@@ -8,6 +8,7 @@
 mod dialer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+mod introduction;
 pub mod join;
 mod link;
 mod neighbours;
@@ -23,6 +24,7 @@ mod wire;
 
 pub(crate) use dialer::CONNECT_TIMEOUT;
 pub use dialer::Dialer;
+pub use introduction::OwnIntroduction;
 pub use link::Link;
 pub(crate) use neighbours::Neighbours;
 pub use service::RaftService;

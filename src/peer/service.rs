@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
+use super::introduction::OwnIntroduction;
 use super::proof::{Proof, Registry};
 use super::receiver::Receiver;
 use super::seal::is_sealed;
@@ -45,7 +46,7 @@ const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
 pub struct RaftService {
     actor: PeerHandle,
     handle: NodeHandle,
-    introduction: Introduction,
+    introduction: OwnIntroduction,
     /// Who is a member, if this node does not know them yet; `None`: nobody else.
     registry: Option<Arc<Registry>>,
     /// What this node says about itself to members that ask.
@@ -77,7 +78,7 @@ impl RaftService {
     pub fn new(
         actor: PeerHandle,
         handle: NodeHandle,
-        introduction: Introduction,
+        introduction: OwnIntroduction,
         files: SnapshotFiles,
         stopping: watch::Receiver<bool>,
     ) -> Self {
@@ -102,7 +103,7 @@ impl RaftService {
     /// The same for a node that asks the members it knows about those that it does not. `listed`: the names of those that
     /// its operator has told it.
     pub(crate) fn asking(self, dialer: Dialer, listed: Vec<String>) -> Self {
-        let Introduction { name, incarnation, .. } = &self.introduction;
+        let Introduction { name, incarnation, .. } = self.introduction.settled();
         let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
         Self { registry: Some(Arc::new(registry)), ..self }
     }
@@ -182,14 +183,15 @@ impl RaftService {
             return;
         }
         let mut dialer = self.dialer.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(dialer) = dialer.take_if(|dialer| dialer.may_be(&self.introduction.name, theirs)) else {
+        let Some(dialer) = dialer.take_if(|dialer| dialer.may_be(&self.introduction.settled().name, theirs))
+        else {
             return;
         };
         let service = self.clone();
         spawn(async move {
             let newcomer = Newcomer {
-                name: service.introduction.name.clone(),
-                incarnation: service.introduction.incarnation,
+                name: service.introduction.settled().name.clone(),
+                incarnation: service.introduction.settled().incarnation,
                 feature_level: 0,
                 would_found: None,
                 others: Vec::new(),
@@ -238,7 +240,10 @@ impl RaftService {
             Ok(_) => Ok(true),
             Err(RequestError::ReadBehind { .. }) => Err(lags()),
             // It has joined, and knows only whom it was told of then.
-            Err(_) if newest.index == LogIndex::ZERO && self.introduction.added_index > LogIndex::ZERO => {
+            Err(_)
+                if newest.index == LogIndex::ZERO
+                    && self.introduction.settled().added_index > LogIndex::ZERO =>
+            {
                 Err(lags())
             }
             Err(_) => Ok(false),
@@ -270,18 +275,19 @@ impl Raft for RaftService {
         let peer = NodeId::new(hello.from);
         let heard = wire::heard_from_wire(hello.heard);
         if let Err(refusal) = proof.check(peer).await {
-            if ![0, self.introduction.incarnation].contains(&heard.incarnation) {
+            if ![0, self.introduction.settled().incarnation].contains(&heard.incarnation) {
                 // What a directory of another life knows of the node is of no use to it.
                 return Err(self.refuse(peer, &refusal).await);
             }
             return Err(self.refuse_unproved(peer, Some(LogIndex::new(hello.added_index)), refusal).await);
         }
-        let version = hello.version;
+        let (version, url) = (hello.version, hello.url);
         let introduction = wire::introduction!(hello);
         debug!(%peer, version, introduction.name, introduction.feature_level, "handshake");
         match self.actor.meet(peer, introduction, heard).await.map_err(gone)? {
             Ok(heard) => {
-                let (envelope, introduction) = (self.actor.envelope_to(peer), self.introduction.clone());
+                self.introduction.reached(url);
+                let (envelope, introduction) = (self.actor.envelope_to(peer), self.introduction.now());
                 Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, heard)))
             }
             Err(refusal) => Err(self.refuse(peer, &refusal).await),
@@ -308,7 +314,9 @@ impl Raft for RaftService {
         }
         let membership = match verdict {
             // It was added later, and knows only whom it was told of then.
-            Verdict::MayFound if self.introduction.added_index > LogIndex::ZERO => return Err(lags()),
+            Verdict::MayFound if self.introduction.settled().added_index > LogIndex::ZERO => {
+                return Err(lags());
+            }
             Verdict::MayFound => {
                 let answer = Answer::MayFound.into();
                 let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
@@ -367,7 +375,7 @@ impl Raft for RaftService {
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
             // It asks whether it is reached at some URL, and learns by the refusal whether it is this process.
-            let Introduction { name, run_id: own, .. } = &self.introduction;
+            let Introduction { name, run_id: own, .. } = self.introduction.settled();
             return Err(refused(&match run_id {
                 other if other != 0 && other != *own => Refusal::RunsTwice { name: name.clone() },
                 _ => Refusal::ImpossibleSender(from),

@@ -8,12 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use lograft_node::Introduction;
 use lograft_storage::{HostOs, LogReader};
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
-use super::{Courier, Dialer, Link};
+use super::{Courier, Dialer, Link, OwnIntroduction};
 use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{PeerHandle, PeerOutlets};
 use crate::observe::metrics::Metrics;
@@ -26,7 +25,7 @@ pub struct Supervisor {
     dialer: Dialer,
     files: SnapshotFiles,
     reader: LogReader<HostOs>,
-    introduction: Introduction,
+    introduction: OwnIntroduction,
     silence: Duration,
     metrics: Arc<Metrics>,
     tasks: JoinSet<()>,
@@ -43,7 +42,7 @@ impl Supervisor {
         dialer: Dialer,
         files: SnapshotFiles,
         reader: LogReader<HostOs>,
-        introduction: Introduction,
+        introduction: OwnIntroduction,
         silence: Duration,
     ) -> Self {
         Self {

@@ -46,6 +46,11 @@ pub(super) fn introduction() -> Introduction {
     }
 }
 
+/// The same for a node that nobody has reached yet.
+pub(super) fn own_introduction() -> super::OwnIntroduction {
+    super::OwnIntroduction::new(introduction(), None)
+}
+
 /// Serves a peer. Returns its URL, and a sender that stops it when dropped.
 pub(super) async fn serve(peer: impl Raft) -> (String, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -81,6 +81,7 @@ pub(super) fn handshake_to_wire(
         run_id,
         heard: Some(heard_to_wire(heard)),
         is_search: false,
+        url: String::new(),
         has_peer_tls,
     }
 }

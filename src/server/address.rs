@@ -10,7 +10,10 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use super::directory::founded_alone;
@@ -83,8 +86,8 @@ enum Source {
 
 impl OwnAddress {
     /// A default address never moves a member that others can reach. A displaced member has always moved: it could not start
-    /// otherwise. `configured`: where its newest configuration says that it is.
-    pub(super) fn of(config: &ServerConfig, meta: &Meta, configured: Vec<String>) -> Self {
+    /// otherwise.
+    pub(super) fn of(config: &ServerConfig, meta: &Meta) -> Self {
         let displaced = (meta.standing == Standing::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
         // Without either, it may be where it listens, if others can mean this machine by that.
@@ -117,12 +120,11 @@ impl OwnAddress {
         });
         let mut peer_urls: Vec<_> = stated.iter().map(|stated| stated.moved.peer_url.clone()).collect();
         if given.is_none() {
-            // After a move by `member update`, only the configuration knows. A later one may be wrong.
-            for known in known_peer_urls(meta).into_iter().chain(configured) {
-                if !peer_urls.contains(&known) {
-                    peer_urls.push(known);
-                }
-            }
+            peer_urls.extend(
+                known_peer_urls(meta)
+                    .into_iter()
+                    .filter(|known| Some(known) != url.map(HttpUrl::to_string).as_ref()),
+            );
         }
         let listens: Vec<_> = config.listen_peer_urls.iter().map(HttpUrl::to_string).collect();
         let run_id = rand::random_range(1..=u64::MAX);
@@ -302,22 +304,43 @@ enum Occupant {
     Copy,
 }
 
-/// Records the address once the cluster knows it, for a start without the setting. Never returns.
-pub(super) async fn remember(moving: &mut JoinSet<String>, directory: &mut Directory) {
-    if let Some(told) = moving.join_next().await {
-        let peer_url = told.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-        let meta = directory.meta().expect("the directory has an identity").clone();
-        if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
-            return std::future::pending().await;
+/// Records for later starts where the cluster knows this member, and where it was reached last. Never returns.
+pub(super) async fn remember(
+    moving: &mut JoinSet<String>,
+    reached_at: &mut watch::Receiver<Option<String>>,
+    directory: &mut Directory,
+) {
+    let mut next_change = Instant::now();
+    loop {
+        let before = directory.meta().expect("the directory has an identity").clone();
+        let mut meta = before.clone();
+        tokio::select! {
+            biased;
+            Some(told) = moving.join_next() => {
+                meta = known_at(told.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
+            }
+            // Peers that reach it at different URLs must not keep the disk busy.
+            Ok(()) = sleep_until(next_change).then(|()| reached_at.changed()) => next_change = Instant::now() + PAUSE,
+            else => std::future::pending().await,
         }
-        // Away from the other cluster's address, a displaced node is a member of its own cluster again, and may be doubted anew.
-        let meta = match meta.standing {
-            Standing::Displaced => founded_alone(Meta { standing: Standing::Member, ..meta }),
-            _ => meta,
-        };
-        if let Err(error) = directory.update(Meta { peer_url: Some(peer_url), ..meta }) {
-            warn!(%error, "the data directory does not say where the cluster knows this member");
+        meta.reached_at.clone_from(&reached_at.borrow_and_update());
+        if meta != before
+            && let Err(error) = directory.update(meta)
+        {
+            warn!(%error, "the data directory does not say where the cluster finds this member");
         }
     }
-    std::future::pending().await
+}
+
+/// What the directory says once the cluster knows the member at this URL.
+fn known_at(peer_url: String, meta: Meta) -> Meta {
+    if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
+        return meta;
+    }
+    // Away from the other cluster's address, a displaced node is a member of its own cluster again, and may be doubted anew.
+    let meta = match meta.standing {
+        Standing::Displaced => founded_alone(Meta { standing: Standing::Member, ..meta }),
+        _ => meta,
+    };
+    Meta { peer_url: Some(peer_url), ..meta }
 }

@@ -84,6 +84,7 @@ pub(crate) fn open_directory(config: &ServerConfig) -> Result<Directory, StartEr
                 founded_alone_s: None,
                 replaces: None,
                 peer_url: None,
+                reached_at: None,
                 restored_from: None,
             };
             directory.initialize(new)?;

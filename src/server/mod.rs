@@ -38,7 +38,7 @@ use crate::config::{HttpUrl, ServerConfig, Timings};
 use crate::observe::audit::Audit;
 use crate::observe::metrics::{Metrics, Stage};
 use crate::observe::traces::Traces;
-use crate::peer::{Dialer, Neighbours, RaftService, Supervisor};
+use crate::peer::{Dialer, Neighbours, OwnIntroduction, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::proto::v1::raft_server::RaftServer;
 use crate::tasks::blocking;
@@ -73,6 +73,8 @@ pub struct Server {
     background: JoinSet<()>,
     /// The task that makes sure that the cluster knows where this member is. It returns that peer URL.
     moving: JoinSet<String>,
+    /// Where a peer has reached this member last.
+    reached_at: watch::Receiver<Option<String>>,
     /// The threads that serve clients, if clients have threads of their own.
     client_runtime: Option<Runtime>,
     stop_patience: Duration,
@@ -104,12 +106,11 @@ impl Server {
         let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
         let (client_addresses, peer_addresses) = (listeners.client_addresses(), listeners.peer_addresses());
 
-        let node = node_config(&config, meta);
+        let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
+        let introduction = OwnIntroduction::new(introduction(&node, &own_address), meta.reached_at.clone());
+        let reached_at = introduction.reached_at();
         let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
-        let (actor, handle, peer_handle, outlets) =
-            Actor::new(node.clone(), disk, log_reports, Arc::clone(&metrics));
-        let own_address = OwnAddress::of(&config, meta, actor.configured_peer_urls());
-        let introduction = introduction(&node, &own_address);
+        let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
 
         let (stop_ports, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id)).knowing(handle.feed());
@@ -151,6 +152,7 @@ impl Server {
             ports,
             background,
             moving,
+            reached_at,
             client_runtime,
             stop_patience: STOP_PATIENCE + silence,
             peer_url: config.peer_url.to_string(),
@@ -199,7 +201,9 @@ impl Server {
             // Without one of these the node would stay up but unreachable, and nothing would report it.
             () = raise_panics(&mut self.background) => unreachable!("it ends only by a panic"),
             () = raise_panics(&mut self.ports) => unreachable!("it ends only by a panic"),
-            () = address::remember(&mut self.moving, &mut self.directory) => unreachable!("it never ends"),
+            () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.directory) => {
+                unreachable!("it never ends")
+            }
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &end {

@@ -168,6 +168,55 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     assert_eq!(peer_url_of(&cluster.nodes[leader], &name).await, Some(newer));
 }
 
+/// n1 is moved while it is down, and its settings go on naming its first address. Then it leads, and gets a wrong one.
+async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
+    let mut cluster = three().await;
+    let command = |cluster: &Cluster, words: &[&str]| {
+        let through = format!("127.0.0.1:{}", cluster.nodes[1].client_port);
+        let (code, _, errors) = run(&[words, &["--endpoints", &through]].concat());
+        assert_eq!(code, 0, "{words:?}: {errors}");
+    };
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
+    let [second, wrong] = free_ports(2)[..] else { unreachable!() };
+    let n1 = &mut cluster.nodes[0];
+    n1.kill();
+    if has_old_flag {
+        n1.flags.push(format!("--initial-advertise-peer-urls={}", url(n1.peer_port)));
+    }
+    n1.peer_port = second;
+    cluster.nodes[1].eventually_sets("k", "without n1").await;
+    command(&cluster, &["member", "update", "n1", &url(second)]);
+    cluster.nodes[0].start();
+    cluster.nodes[0].eventually_sets("k", "moved").await;
+    command(&cluster, &["move-leader", "n1"]);
+    command(&cluster, &["member", "update", "n1", &url(wrong)]);
+    cluster.converge().await;
+    cluster.nodes[1].eventually_sets("k", "through a follower").await;
+    // One that starts has only the leader's word.
+    cluster.nodes[2].kill();
+    cluster.nodes[2].start();
+    cluster.nodes[2].eventually_sets("k", "through a follower that has started").await;
+    assert_eq!(cluster.leader().await, 0);
+    // And after that, only its directory knows. It needs the vote of one, and the other stays away.
+    for _ in 0..2 {
+        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster.nodes[..2].iter_mut().for_each(Node::start);
+        for node in &cluster.nodes[..2] {
+            node.eventually_sets("k", "after all have started again").await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_address_does_not_hide_a_leader_that_was_moved_while_it_was_down() {
+    a_leader_is_found_where_only_its_peers_knew_it(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_address_does_not_hide_a_leader_whose_flag_is_out_of_date() {
+    a_leader_is_found_where_only_its_peers_knew_it(true).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_move_at_once_by_a_new_list_and_need_it_only_once() {
     let mut cluster = three().await;

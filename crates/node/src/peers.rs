@@ -6,7 +6,7 @@
 //!
 //! An address in the configuration may be wrong: an operator mistyped it, or the member has not moved there yet. A
 //! majority that runs must go on all the same, so a peer is also looked for where it was before, where it says that it
-//! is, and where this node's settings list it.
+//! is, which includes where a peer has reached it last, and where this node's settings list it.
 //!
 //! # Invariants
 //! - The node reports its peers in the first turn, and again whenever an id, a name or a peer URL among them changes.
@@ -65,6 +65,18 @@ impl Introduction {
     /// The process that says this.
     pub fn process(&self) -> Process {
         Process { incarnation: self.incarnation, run_id: self.run_id }
+    }
+
+    /// A process stays where it is, and its handshakes on two connections can overtake each other: what it has said
+    /// earlier still holds.
+    fn keep_urls_of(&mut self, earlier: &Self) {
+        if self.run_id != 0 && self.process() == earlier.process() {
+            for url in &earlier.peer_urls {
+                if self.peer_urls.len() < MAX_PEER_URLS && !self.peer_urls.contains(url) {
+                    self.peer_urls.push(url.clone());
+                }
+            }
+        }
     }
 
     /// Whether it is small enough to be kept, and plain enough to be logged.
@@ -156,8 +168,16 @@ impl Peers {
     }
 
     /// A node introduces itself. It need not be a member here: a later configuration may have added it.
-    pub(crate) fn introduce(&mut self, id: NodeId, introduction: Introduction, memberships: &Memberships) {
+    pub(crate) fn introduce(
+        &mut self,
+        id: NodeId,
+        mut introduction: Introduction,
+        memberships: &Memberships,
+    ) {
         self.handshakes += 1;
+        if let Some(earlier) = self.introduction(id) {
+            introduction.keep_urls_of(earlier);
+        }
         let watermark = DiskWatermark { incarnation: introduction.incarnation, ..DiskWatermark::default() };
         let known = self.introductions.remove(&id).map(|known| (known.watermark, known.last_heard_ms));
         let (watermark, last_heard_ms) =
@@ -331,7 +351,9 @@ impl Peers {
             && let Some(Introduction { name, peer_urls, .. }) = self.introduction(leader)
             && !peer_urls.is_empty()
         {
-            wanted.push(Member { id: leader, name: name.clone(), peer_urls: peer_urls.clone() });
+            let needs_tls = peer_urls.iter().any(|url| is_secure(url));
+            let peer_urls = peer_urls.iter().filter(|url| is_secure(url) || !needs_tls).cloned().collect();
+            wanted.push(Member { id: leader, name: name.clone(), peer_urls });
         }
         wanted.sort_unstable_by_key(|member| member.id);
         wanted
@@ -342,8 +364,7 @@ impl Peers {
         let committed = committed.member(member.id).map(|member| &member.peer_urls);
         let said = self.introduction(member.id).map(|said| &said.peer_urls);
         let listed = config.listed_peers.iter().filter(|(name, _)| *name == member.name).map(|(_, url)| url);
-        let is_secure = |url: &String| url.starts_with("https://");
-        let needs_tls = member.peer_urls.iter().any(is_secure);
+        let needs_tls = member.peer_urls.iter().any(|url| is_secure(url));
         let mut urls = member.peer_urls.clone();
         for url in committed.into_iter().chain(said).flatten().chain(listed) {
             if urls.len() < MAX_PEER_URLS && !urls.contains(url) && (is_secure(url) || !needs_tls) {
@@ -358,4 +379,8 @@ impl Peers {
         }
         urls
     }
+}
+
+fn is_secure(url: &str) -> bool {
+    url.starts_with("https://")
 }

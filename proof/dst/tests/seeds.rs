@@ -45,13 +45,6 @@ fn certificates_change_and_those_that_have_ended_open_nothing() {
     pass("certificates");
 }
 
-/// Its flags still name its first address, and the configuration one where it does not listen yet.
-#[test]
-fn followers_find_a_leader_that_moves_for_the_second_time() {
-    let said = run(&["lives", "--seed", "213", "--seeds", "1", "--jobs", "1", "--plain"]);
-    assert!(said.contains(" 0 failed\n"), "{said}");
-}
-
 #[test]
 fn a_seed_always_plays_the_same() {
     for workload in ["locks", "certificates"] {

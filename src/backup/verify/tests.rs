@@ -37,6 +37,7 @@ impl Stopped {
             founded_alone_s: None,
             replaces: None,
             peer_url: None,
+            reached_at: None,
             restored_from: None,
         };
         directory.initialize(meta.clone()).unwrap();

@@ -331,6 +331,7 @@ mod tests {
             founded_alone_s: None,
             replaces: None,
             peer_url: None,
+            reached_at: None,
             restored_from: None,
         };
         Directory::open(&three.nodes[1].data_dir).unwrap().initialize(meta).unwrap();

@@ -63,7 +63,7 @@ impl Bench {
             actor: actor.clone(),
             outbox: Arc::clone(&outbox),
             reader: log.reader(),
-            introduction: testing::introduction(),
+            introduction: testing::own_introduction(),
             silence: PATIENCE,
             round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
         };
@@ -318,7 +318,7 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         actor: bench.actor.clone(),
         outbox: Arc::new(Outbox::new(&Limits::default())),
         reader: bench.log.reader(),
-        introduction: testing::introduction(),
+        introduction: testing::own_introduction(),
         silence: PATIENCE,
         round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
     };

@@ -116,7 +116,7 @@ impl Bench {
         let limits = Limits::default();
         let (handle, _script) = scripted_node::node(limits);
         let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-        let introduction = testing::introduction();
+        let introduction = testing::own_introduction();
         let data = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(data.path(), CLUSTER);
         let (stop, stopping) = watch::channel(false);

@@ -40,7 +40,7 @@ async fn open_for(
     limits: Limits,
 ) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>, watch::Sender<bool>, JoinHandle<()>) {
     let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-    let introduction = testing::introduction();
+    let introduction = testing::own_introduction();
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);

@@ -72,7 +72,7 @@ impl Bench {
         ]);
         let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
         let (actor, handle, peers, outlets) = Actor::new(config, disk, log_reports, Arc::default());
-        let introduction = testing::introduction();
+        let introduction = testing::own_introduction();
         let supervisor =
             Supervisor::new(outlets, peers.clone(), Dialer::default(), files, reader, introduction, PATIENCE);
         let supervisor = tokio::spawn(supervisor.run());
@@ -183,7 +183,7 @@ fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir)
         Dialer::default(),
         files,
         log.reader(),
-        testing::introduction(),
+        testing::own_introduction(),
         PATIENCE,
     );
     (supervisor, begun, data)

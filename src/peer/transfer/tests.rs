@@ -417,7 +417,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
         actor: bench.actor.clone(),
         outbox: Arc::clone(&outbox),
         reader: log.reader(),
-        introduction: testing::introduction(),
+        introduction: testing::own_introduction(),
         silence: WAIT,
         round_trips: crate::observe::metrics::Metrics::default().round_trips("n2"),
     };

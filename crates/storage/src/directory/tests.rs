@@ -30,6 +30,7 @@ fn meta() -> Meta {
         founded_alone_s: None,
         replaces: None,
         peer_url: None,
+        reached_at: None,
         restored_from: None,
     }
 }

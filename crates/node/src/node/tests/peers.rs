@@ -140,6 +140,30 @@ fn a_member_is_looked_for_beyond_an_address_that_may_be_wrong() {
 }
 
 #[test]
+fn a_member_is_looked_for_wherever_its_present_process_has_said() {
+    let mut bench = of_three();
+    let mut urls_after = |run_id, url: &str| {
+        let introduction =
+            Introduction { peer_urls: vec![url.to_owned()], run_id, ..Introduction::default() };
+        bench.turn([Event::Handshake { from: N2, introduction, watermark: DiskWatermark::default() }]);
+        bench.node.peers.introduction(N2).unwrap().peer_urls.clone()
+    };
+    urls_after(1, "http://reached:1");
+    assert_eq!(urls_after(1, "http://overtaken:1"), ["http://overtaken:1", "http://reached:1"]);
+    assert_eq!(urls_after(2, "http://restarted:1"), ["http://restarted:1"]);
+}
+
+#[test]
+fn a_leader_outside_the_configuration_that_speaks_tls_is_not_looked_for_without() {
+    let mut bench = of_three();
+    let peer_urls = vec!["https://n4:1".to_owned(), "http://n4:1".to_owned()];
+    let introduction = Introduction { peer_urls, ..Introduction::default() };
+    bench.turn([Event::Handshake { from: N4, introduction, watermark: DiskWatermark::default() }]);
+    leads(&mut bench, N4, 1);
+    assert_eq!(bench.peers.take().unwrap().pop().unwrap().peer_urls, ["https://n4:1"]);
+}
+
+#[test]
 fn the_introductions_of_outsiders_are_bounded_and_the_leaders_stays() {
     let mut bench = of_three();
     bench.turn([says_where(N2, "http://n2:1"), says_where(N4, "http://n4:1")]);
