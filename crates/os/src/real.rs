@@ -187,8 +187,9 @@ fn make_dir(path: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> io::Result<(
     let _ = levels[..missing].last().map(|level| sync_name_of(level));
     for level in &levels[missing..] {
         // `a/..` exists as soon as `a` does.
-        if !level.is_dir() {
-            DirBuilder::new().mode(0o700).create(level)?;
+        if level.file_name().is_some() {
+            // A node that starts beside this one may have made it meanwhile, and not synced it yet.
+            DirBuilder::new().mode(0o700).recursive(true).create(level)?;
             sync_name_of(level)?;
         }
     }

@@ -134,6 +134,25 @@ fn pitfall_61_each_new_level_of_the_path_is_durable_before_the_next_one() {
 }
 
 #[test]
+fn nodes_that_start_together_may_share_a_new_parent() {
+    let temporary = tempfile::tempdir().unwrap();
+    let path = |name| temporary.path().join("data").join(name);
+    let ready = std::sync::Barrier::new(8);
+    std::thread::scope(|threads| {
+        for name in ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8"] {
+            let (path, ready, is_first) = (path(name), &ready, std::sync::Once::new());
+            // All have found the parent missing before any makes it.
+            let sync = move |_: &Path| {
+                is_first.call_once(|| _ = ready.wait());
+                Ok(())
+            };
+            threads.spawn(move || make_dir(&path, sync).unwrap());
+        }
+    });
+    assert_eq!(fs::read_dir(path("")).unwrap().count(), 8);
+}
+
+#[test]
 fn a_level_that_cannot_be_made_durable_is_refused() {
     let temporary = tempfile::tempdir().unwrap();
     let fail = |_: &Path| Err(io::Error::other("the disk failed"));
