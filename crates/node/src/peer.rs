@@ -180,7 +180,7 @@ pub enum Refusal {
     /// Another process with the same data directory is alive.
     #[error(
         "refused: two processes run as {name} with copies of one data directory, and the cluster goes on with the other one: \
-         stop the one that is refused for good, and delete its directory"
+         stop the one that is refused for good, and delete its directory; but wait a minute if it has just started again"
     )]
     RunsTwice {
         /// The member.

@@ -175,6 +175,10 @@ impl Peers {
         memberships: &Memberships,
     ) {
         self.handshakes += 1;
+        // It was no copy, but a node that had started again before its end was noticed here.
+        if self.copies.get(&id).is_some_and(|copy| copy.introduction.process() == introduction.process()) {
+            self.copies.remove(&id);
+        }
         if let Some(earlier) = self.introduction(id) {
             introduction.keep_urls_of(earlier);
         }

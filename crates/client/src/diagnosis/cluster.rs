@@ -427,7 +427,8 @@ impl<'a> Cluster<'a> {
         (!copies.is_empty()).then(|| {
             let text = format!(
                 "two processes run as {name}, with copies of one data directory: the cluster goes on with one, and refuses the \
-                 one that serves clients at {copies}: stop that one for good, and delete its directory"
+                 one that serves clients at {copies}: stop that one for good, and delete its directory; but if it has just \
+                 started again, ask again in a minute"
             );
             Finding::wrong(text).of(name)
         })

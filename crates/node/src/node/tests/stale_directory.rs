@@ -125,4 +125,8 @@ fn a_follower_refuses_a_copy_as_long_as_it_has_a_link_to_the_original_and_says_w
     assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the original has ended");
     bench.ticks(1000);
     assert!(of_n2(&bench).copy_urls.is_empty(), "it has not come back");
+
+    bench.turn([Event::CopyRefused { from: N2, introduction: says(3) }]);
+    bench.turn([Event::Handshake { from: N2, introduction: says(3), watermark: DiskWatermark::default() }]);
+    assert!(of_n2(&bench).copy_urls.is_empty(), "it had only started again");
 }
