@@ -1,6 +1,7 @@
-//! This build beside another one: the same loads on two clusters of three local nodes, in turns.
+//! This build beside another one, or beside etcd: the same loads on two clusters of three local nodes, in turns.
 //!
 //!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 2] [--clients 1,64,256,1000]
+//!     scripts/bench etcd /usr/bin/etcd [the same]
 //!
 //! Each row is one load. Rates and costs are medians of the rounds. The ratio is this build's rate to the other one's,
 //! first the median, then the lowest and the highest of the rounds. The machine's speed changes while this runs, and the
@@ -18,11 +19,12 @@ use clap::Parser;
 use lograft::bench::{Load, Plan};
 use lograft::client::Client;
 
+use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
 
 #[derive(Parser, Debug)]
 struct Arguments {
-    /// The other build of lograft.
+    /// The other build of lograft, or a program that is called etcd.
     other: PathBuf,
     /// This build, if it is not the one that was built with this benchmark.
     #[arg(long, default_value = PROGRAM)]
@@ -66,6 +68,7 @@ const KEYS: u64 = 100_000;
 /// One turn: operations a second, and what each has cost.
 struct Turn {
     per_second: f64,
+    p99_ms: f64,
     leader_us: f64,
     follower_us: f64,
     written_bytes: f64,
@@ -78,19 +81,25 @@ fn written_bytes(node: &std::process::Child) -> f64 {
     written.and_then(|bytes| bytes.parse().ok()).unwrap_or(f64::NAN)
 }
 
-async fn load(endpoint: &str, plan: Plan) -> std::sync::Arc<Load<Client>> {
+async fn load<N: Node>(endpoint: &str, plan: Plan) -> std::sync::Arc<Load<N>> {
     let mut connections = Vec::new();
     for _ in 0..CONNECTIONS.min(plan.clients) {
-        connections.push(Client::dial(endpoint).await.expect("the node listens"));
+        connections.push(N::dial(endpoint).await.expect("the node listens"));
     }
     let load = Load::new(plan, connections);
     load.connect().await.expect("every connection reads");
     load
 }
 
-async fn turn(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Turn {
-    ready::<Client>(&cluster.endpoints).await;
-    let leader = leader(&cluster.endpoints).await;
+async fn fill<N: Node>(cluster: &Cluster) {
+    ready::<N>(&cluster.endpoints).await;
+    let plan = Plan { clients: 64, fill: KEYS, keys: KEYS, ..Plan::default() };
+    load::<N>(&leader::<N>(&cluster.endpoints).await, plan).await.fill().await;
+}
+
+async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Turn {
+    ready::<N>(&cluster.endpoints).await;
+    let leader = leader::<N>(&cluster.endpoints).await;
     let at = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).expect("it is one of them");
     let plan = Plan {
         clients,
@@ -100,7 +109,7 @@ async fn turn(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Tu
         duration: Duration::from_secs(seconds),
         ..Plan::default()
     };
-    let load = load(&leader, plan).await;
+    let load = load::<N>(&leader, plan).await;
     let used = |node: &std::process::Child| (cpu_ticks(node) as f64 * 10_000.0, written_bytes(node));
     let before: Vec<_> = cluster.nodes.iter().map(used).collect();
     let part = load.run().await;
@@ -111,8 +120,10 @@ async fn turn(cluster: &Cluster, kind: Kind, clients: usize, seconds: u64) -> Tu
         .map(|(after, before)| ((after.0 - before.0) / operations, (after.1 - before.1) / operations))
         .collect();
     let followers = costs.iter().map(|(us, _)| us).sum::<f64>() - costs[at].0;
+    let p99_us = [&part.reads, &part.writes].iter().filter_map(|tally| Some(tally.latencies()?.p99)).max();
     Turn {
         per_second: per_second(&part),
+        p99_ms: p99_us.unwrap_or_default() as f64 / 1000.0,
         leader_us: costs[at].0,
         follower_us: followers / (costs.len() - 1) as f64,
         written_bytes: costs[at].1,
@@ -133,8 +144,9 @@ fn print_row(name: &str, clients: usize, turns: &[[Turn; 2]]) {
     let [lowest, ratio, highest] =
         spread(turns.iter().map(|[this, other]| this.per_second / other.per_second));
     println!(
-        "| {name} | {clients} | {} | **{ratio:.2}** ({lowest:.2} to {highest:.2}) | {} | {} | {} |",
+        "| {name} | {clients} | {} | **{ratio:.2}** ({lowest:.2} to {highest:.2}) | {} | {} | {} | {} |",
         both(|turn| turn.per_second, 0),
+        both(|turn| turn.p99_ms, 0),
         both(|turn| turn.leader_us, 1),
         both(|turn| turn.follower_us, 1),
         both(|turn| turn.written_bytes, 0),
@@ -144,21 +156,27 @@ fn print_row(name: &str, clients: usize, turns: &[[Turn; 2]]) {
 #[tokio::main]
 async fn main() {
     let arguments = Arguments::parse();
+    if arguments.other.ends_with("etcd") {
+        compare::<Etcd>(&arguments).await
+    } else {
+        compare::<Client>(&arguments).await
+    }
+}
+
+/// `Other` speaks with the other program.
+async fn compare<Other: Node>(arguments: &Arguments) {
     let programs: [&Path; 2] = [&arguments.this, &arguments.other];
     let clusters = [start(programs[0], 24790, url_flags), start(programs[1], 24890, url_flags)];
-    for cluster in &clusters {
-        ready::<Client>(&cluster.endpoints).await;
-        let plan = Plan { clients: 64, fill: KEYS, keys: KEYS, ..Plan::default() };
-        load(&leader(&cluster.endpoints).await, plan).await.fill().await;
-    }
-    println!("| load | clients | a second | ratio | leader, µs | follower, µs | bytes written |");
-    println!("|---|---|---|---|---|---|---|");
+    fill::<Client>(&clusters[0]).await;
+    fill::<Other>(&clusters[1]).await;
+    println!("| load | clients | a second | ratio | p99, ms | leader, µs | follower, µs | bytes written |");
+    println!("|---|---|---|---|---|---|---|---|");
     for kind in KINDS.into_iter().filter(|kind| arguments.kinds.iter().any(|name| name == kind.name)) {
         for &clients in &arguments.clients {
             let mut turns = Vec::new();
             for _ in 0..arguments.rounds {
-                let this = turn(&clusters[0], kind, clients, arguments.seconds).await;
-                let other = turn(&clusters[1], kind, clients, arguments.seconds).await;
+                let this = turn::<Client>(&clusters[0], kind, clients, arguments.seconds).await;
+                let other = turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await;
                 turns.push([this, other]);
             }
             print_row(kind.name, clients, &turns);

@@ -59,7 +59,7 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
         [url_flags(data, name, client, peer), arguments.flag.clone()].concat()
     });
     ready::<Client>(&cluster.endpoints).await;
-    let leader = leader(&cluster.endpoints).await;
+    let leader = leader::<Client>(&cluster.endpoints).await;
     let (signalled, mut clients) = (Arc::new(OnceLock::new()), JoinSet::new());
     for follower in cluster.endpoints.iter().filter(|endpoint| **endpoint != leader) {
         let options = Options { endpoints: vec![follower.clone()], ..Options::default() };

@@ -12,10 +12,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Parser;
-use lograft::bench::{KeyContent, Load, Part, Plan, Target};
-use lograft::client::{Client, Error};
-use tonic::transport::{Channel, Endpoint};
+use lograft::bench::{Load, Part, Plan};
+use lograft::client::Client;
 
+use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
 
 #[derive(Parser, Debug)]
@@ -35,89 +35,6 @@ struct Arguments {
     /// Cargo adds this to the arguments of a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
-}
-
-/// The same calls in etcd.
-struct Etcd(tonic::client::Grpc<Channel>);
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Put {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(string, tag = "2")]
-    value: String,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutResponse {
-    #[prost(message, optional, tag = "1")]
-    header: Option<ResponseHeader>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct ResponseHeader {
-    #[prost(int64, tag = "3")]
-    revision: i64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Range {
-    #[prost(string, tag = "1")]
-    key: String,
-    #[prost(bool, tag = "7")]
-    serializable: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct RangeResponse {
-    #[prost(message, repeated, tag = "2")]
-    kvs: Vec<EtcdKeyValue>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct EtcdKeyValue {
-    #[prost(int64, tag = "3")]
-    mod_revision: i64,
-    #[prost(string, tag = "5")]
-    value: String,
-}
-
-impl Etcd {
-    async fn call<Q, A>(&self, path: &'static str, message: Q) -> Result<A, Error>
-    where
-        Q: prost::Message + Default + 'static,
-        A: prost::Message + Default + 'static,
-    {
-        let mut grpc = self.0.clone();
-        let failed = |why: String| Error::UnknownOutcome(why);
-        grpc.ready().await.map_err(|error| failed(error.to_string()))?;
-        let codec = tonic_prost::ProstCodec::<Q, A>::default();
-        let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);
-        let answer = grpc.unary(tonic::Request::new(message), path, codec).await;
-        Ok(answer.map_err(|status| failed(status.to_string()))?.into_inner())
-    }
-}
-
-impl Node for Etcd {
-    async fn dial(endpoint: &str) -> Result<Self, Error> {
-        let endpoint = Endpoint::from_shared(endpoint.to_owned()).expect("a URL").tcp_nodelay(true);
-        let channel = endpoint.connect().await.map_err(|error| Error::BadConnection(error.to_string()))?;
-        Ok(Self(tonic::client::Grpc::new(channel)))
-    }
-}
-
-impl Target for Etcd {
-    async fn set(&self, key: String, value: String) -> Result<u64, Error> {
-        let answer: PutResponse = self.call("/etcdserverpb.KV/Put", Put { key, value }).await?;
-        Ok(answer.header.unwrap_or_default().revision.unsigned_abs())
-    }
-
-    async fn get(&self, key: String, serializable: bool) -> Result<Option<KeyContent>, Error> {
-        let mut answer: RangeResponse =
-            self.call("/etcdserverpb.KV/Range", Range { key, serializable }).await?;
-        let kv = answer.kvs.pop();
-        Ok(kv.map(|kv| KeyContent { value: kv.value, mod_revision: kv.mod_revision.unsigned_abs() }))
-    }
 }
 
 async fn load<N: Node>(endpoints: &[String], arguments: &Arguments) -> Part {
@@ -165,7 +82,7 @@ async fn main() {
     let lograft = {
         let cluster = start(Path::new(PROGRAM), 24790, url_flags);
         ready::<Client>(&cluster.endpoints).await;
-        let leader = leader(&cluster.endpoints).await;
+        let leader = leader::<Client>(&cluster.endpoints).await;
         let direct = load::<Client>(&[leader], &arguments).await;
         row("lograft, at the leader", &direct);
         let spread = load::<Client>(&cluster.endpoints, &arguments).await;
@@ -180,8 +97,8 @@ async fn main() {
     }
     let cluster = start(etcd, 24890, url_flags);
     ready::<Etcd>(&cluster.endpoints).await;
-    let peer = load::<Etcd>(&cluster.endpoints[..1], &arguments).await;
-    row("etcd, at one node", &peer);
+    let peer = load::<Etcd>(&[leader::<Etcd>(&cluster.endpoints).await], &arguments).await;
+    row("etcd, at the leader", &peer);
     memory_and_idle("etcd", &cluster).await;
     println!("lograft / etcd: {:.2} times the operations a second", per_second(&lograft) / per_second(&peer));
 }

@@ -1,5 +1,7 @@
 //! Clusters of three local nodes, and what they use, for the benchmarks that put a load on them.
 
+pub(crate) mod etcd;
+
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -68,11 +70,17 @@ pub(crate) fn url_flags(_: &Path, _: &str, client: &str, peer: &str) -> Vec<Stri
 /// A connection to one node of either store.
 pub(crate) trait Node: Target + Sized {
     async fn dial(endpoint: &str) -> Result<Self, Error>;
+
+    async fn leads(&self) -> bool;
 }
 
 impl Node for Client {
     async fn dial(endpoint: &str) -> Result<Self, Error> {
         Self::new(&Options { endpoints: vec![endpoint.to_owned()], request_ids: false, ..Options::default() })
+    }
+
+    async fn leads(&self) -> bool {
+        self.status().await.expect("a status").role == "leader"
     }
 }
 
@@ -96,10 +104,9 @@ pub(crate) async fn ready<N: Node>(endpoints: &[String]) {
     }
 }
 
-pub(crate) async fn leader(endpoints: &[String]) -> String {
+pub(crate) async fn leader<N: Node>(endpoints: &[String]) -> String {
     for endpoint in endpoints {
-        let client = Client::dial(endpoint).await.expect("an endpoint");
-        if client.status().await.expect("a status").role == "leader" {
+        if N::dial(endpoint).await.expect("an endpoint").leads().await {
             return endpoint.clone();
         }
     }
