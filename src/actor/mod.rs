@@ -118,6 +118,8 @@ pub struct Actor {
     /// Shared with the handles: what has changed in the map.
     feed: Arc<ChangeFeed>,
     outlets: Outlets,
+    /// Shared with the links.
+    leads: watch::Sender<bool>,
     requests: BTreeMap<ClientToken, OpenRequest>,
     forwards: BTreeMap<ForwardToken, OpenForward>,
     next_token: u64,
@@ -218,6 +220,7 @@ impl Actor {
             leaving: handle.leaving(),
             feed,
             outlets,
+            leads: peer_handle.leads().clone(),
             requests: BTreeMap::new(),
             forwards: BTreeMap::new(),
             next_token: 0,
@@ -487,6 +490,8 @@ impl Actor {
                 self.outlets.remember(peer, self.node.watermark_of(peer));
             }
         }
+        let leads = self.node.raft().is_leader();
+        self.leads.send_if_modified(|known| std::mem::replace(known, leads) != leads);
         for write in take(&mut effects.writes) {
             self.log.append(write);
         }

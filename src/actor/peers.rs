@@ -74,6 +74,8 @@ pub struct PeerHandle {
     identity: Identity,
     incarnation: u64,
     known: KnownPeers,
+    /// Whether the node leads.
+    leads: watch::Sender<bool>,
 }
 
 /// The actor has ended and receives nothing more.
@@ -100,12 +102,39 @@ impl PeerHandle {
         let calls = Arc::new(Semaphore::new(PEER_CALLS));
         let streams = Arc::new(AtomicU64::new(1));
         let known = KnownPeers::new(None);
-        (Self { lane, kibibytes, calls, streams, identity, incarnation, known }, peers)
+        (
+            Self {
+                lane,
+                kibibytes,
+                calls,
+                streams,
+                identity,
+                incarnation,
+                known,
+                leads: watch::Sender::default(),
+            },
+            peers,
+        )
     }
 
     /// Where the actor says which peers the node knows.
     pub(super) fn known(&self) -> KnownPeers {
         self.known.clone()
+    }
+
+    /// Where the actor says whether the node leads.
+    pub(crate) const fn leads(&self) -> &watch::Sender<bool> {
+        &self.leads
+    }
+
+    /// Reports that a peer is found at none of its URLs.
+    pub(crate) async fn unreachable(&self, to: NodeId) -> Result<(), ActorGone> {
+        self.send(PeerEvent::Event(Event::Unreachable { to })).await
+    }
+
+    /// Reports that the pulse of a peer has stopped, or is not missed any more.
+    pub(crate) async fn pulse(&self, from: NodeId, has_stopped: bool) -> Result<(), ActorGone> {
+        self.send(PeerEvent::Event(Event::Pulse { from, has_stopped })).await
     }
 
     /// The name of this peer, if the node knows it.

@@ -39,11 +39,11 @@ impl OwnIntroduction {
     pub(super) fn reached(&self, url: String) {
         let is_plain = url.len() <= MAX_URL_BYTES && !url.contains(char::is_control);
         if is_plain && HttpUrl::parse(&url).is_ok() {
-            self.reached_at.send_if_modified(|known| known.replace(url.clone()) != Some(url));
+            self.reached_at.send_replace(Some(url));
         }
     }
 
-    /// Where a peer has reached the node last.
+    /// Where a peer has reached the node last. It changes with each handshake.
     pub(crate) fn reached_at(&self) -> watch::Receiver<Option<String>> {
         self.reached_at.subscribe()
     }

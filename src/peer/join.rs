@@ -538,6 +538,15 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
+    type PulseStream = EmptyStream<v1::PulseResponse>;
+
+    async fn pulse(
+        &self,
+        _: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Response<Self::PulseStream>, Status> {
+        Err(Self::not_yet())
+    }
+
     type ForwardStream = EmptyStream<v1::ForwardResponse>;
 
     async fn forward(

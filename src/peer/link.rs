@@ -37,6 +37,7 @@ use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
+use super::pulse::Pulse;
 use super::wire;
 use crate::actor::{ActorGone, Outbox, Parcel, PeerHandle};
 use crate::proto::v1;
@@ -184,7 +185,9 @@ impl Link {
                 self.learn_of_removal(status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
-            failures.insert(url, format!("{url}: {broken}"));
+            if failures.insert(url, format!("{url}: {broken}")).is_none() && failures.len() == urls.len() {
+                self.actor.unreachable(self.peer.id).await?;
+            }
             // The first failure is news; repeated ones are noise.
             if failures.len() == urls.len() && !std::mem::replace(told, true) {
                 let broken = failures.values().cloned().collect::<Vec<_>>().join("; ");
@@ -270,8 +273,12 @@ impl Link {
     async fn deliver(&self, client: RaftClient<Channel>, url: &str) -> Broken {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
+        let (dialer, peer) = (self.dialer.clone(), self.peer.name.clone());
+        let pulse =
+            Pulse { dialer, peer, url: url.to_owned(), envelope: self.envelope(), silence: self.silence };
         let served = async {
             tokio::select! {
+                never = pulse.while_leading(self.actor.leads().subscribe()) => match never {},
                 served = self.serve(client, &outstanding) => served,
                 () = self.moved_from(url) => Err(Broken::Moved),
             }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use lograft_kv::Command;
 use lograft_node::limits::{LARGEST_COMMAND_BYTES, Limits};
 use lograft_node::{
@@ -23,6 +24,7 @@ use tracing::{debug, info, warn};
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
 use super::proof::{Proof, Registry};
+use super::pulse::{OPEN_PULSES, PulseTimer};
 use super::receiver::Receiver;
 use super::seal::is_sealed;
 use super::wire;
@@ -55,6 +57,7 @@ pub struct RaftService {
     dialer: Arc<Mutex<Option<Dialer>>>,
     /// How long this node may still turn out to be where another cluster has a member.
     doubted_until: Instant,
+    election_timeout: Duration,
     receiver: Receiver,
     /// What it has logged about others lately.
     said: Arc<RecentLines>,
@@ -94,6 +97,7 @@ impl RaftService {
             api: None,
             dialer,
             doubted_until,
+            election_timeout: Duration::ZERO,
             receiver,
             said,
             stopping,
@@ -106,6 +110,11 @@ impl RaftService {
         let Introduction { name, incarnation, .. } = self.introduction.settled();
         let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
         Self { registry: Some(Arc::new(registry)), ..self }
+    }
+
+    /// The same for a node with this election timeout. A long one makes it patient with a leader's pulse, too.
+    pub(crate) fn with_election_timeout(self, election_timeout: Duration) -> Self {
+        Self { election_timeout, ..self }
     }
 
     /// The same for a node that tells the others its status.
@@ -426,6 +435,18 @@ impl Raft for RaftService {
         Ok(Response::new(Box::pin(responses)))
     }
 
+    type PulseStream = BoxStream<v1::PulseResponse>;
+
+    async fn pulse(
+        &self,
+        request: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Response<Self::PulseStream>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let (echoes, queue) = mpsc::channel(OPEN_PULSES);
+        spawn(receive_pulses(self.clone(), proof, request.into_inner(), echoes));
+        Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
+    }
+
     async fn request_vote(
         &self,
         request: Request<v1::RequestVoteRequest>,
@@ -571,6 +592,52 @@ impl AppendReceiver {
 /// Cancel safe.
 async fn use_slot(slots: &Semaphore) {
     slots.acquire().await.expect("the slots are never closed").forget();
+}
+
+/// Echoes the pulses of one stream, and tells the node while they are missed. A stream that has ended says nothing about the
+/// leader.
+async fn receive_pulses(
+    service: RaftService,
+    mut proof: Proof,
+    mut stream: Streaming<v1::PulseRequest>,
+    echoes: mpsc::Sender<Result<v1::PulseResponse, Status>>,
+) {
+    let (mut timer, mut stopping) = (PulseTimer::new(service.election_timeout), service.stopping.clone());
+    let mut sender = None;
+    // An actor that has ended misses nobody.
+    let tell = |from, has_stopped| service.actor.pulse(from, has_stopped).map(drop);
+    loop {
+        let pulse = tokio::select! {
+            biased;
+            () = stopping.wait_for(|stop| *stop).map(drop) => return,
+            pulse = stream.message() => pulse.ok().flatten(),
+            () = timer.overdue() => {
+                let Some(from) = sender else { continue };
+                warn!(peer = %from, "the pulse of a leader has stopped: it is frozen, or cut off");
+                tell(from, true).await;
+                continue;
+            }
+        };
+        // With each pulse: an earlier stream may have been cut off, and say something else.
+        if let Some(from) = sender {
+            tell(from, false).await;
+        }
+        let Some(pulse) = pulse else { return };
+        let envelope: Envelope = wire::envelope!(pulse);
+        if envelope.check(service.actor.identity()).is_err() || proof.check(envelope.from).await.is_err() {
+            // The link of that node is refused, too, and hears why.
+            return;
+        }
+        sender = Some(envelope.from);
+        timer.heard();
+        if timer.has_begun() {
+            info!(peer = %envelope.from, "follows the pulse of a leader");
+        }
+        // A sender that does not wait for its echoes is no leader.
+        if echoes.try_send(Ok(v1::PulseResponse {})).is_err() {
+            return;
+        }
+    }
 }
 
 async fn receive_forwards(

@@ -201,6 +201,15 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
+    type PulseStream = ReceiverStream<Result<v1::PulseResponse, Status>>;
+
+    async fn pulse(
+        &self,
+        _: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Response<Self::PulseStream>, Status> {
+        Err(Status::unimplemented("like an older version"))
+    }
+
     type ForwardStream = ReceiverStream<Result<v1::ForwardResponse, Status>>;
 
     async fn forward(

@@ -70,8 +70,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const OBSERVER_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The streams of peers. Both ends notice by themselves when one hangs.
-const PEER_STREAMS: [&str; 3] =
-    ["/lograft.v1.Raft/AppendEntries", "/lograft.v1.Raft/Forward", "/lograft.v1.Raft/InstallSnapshot"];
+const PEER_STREAMS: [&str; 4] = [
+    "/lograft.v1.Raft/AppendEntries",
+    "/lograft.v1.Raft/Pulse",
+    "/lograft.v1.Raft/Forward",
+    "/lograft.v1.Raft/InstallSnapshot",
+];
 
 /// The stream of a client that keeps leases alive.
 const KEEP_ALIVE: &str = "/lograft.v1.Lease/KeepAlive";

@@ -10,10 +10,8 @@
 
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
 use tracing::{info, warn};
 
 use super::directory::founded_alone;
@@ -51,6 +49,11 @@ fn known_peer_urls(meta: &Meta) -> Vec<String> {
     let first = meta.members.iter().find(|member| member.id == meta.node_id);
     let first = first.map(|member| member.peer_urls.clone()).unwrap_or_default();
     meta.peer_url.clone().map_or(first, |url| vec![url])
+}
+
+/// Where this member was reached before this start, as far as its directory tells.
+pub(super) fn reached_at(meta: &Meta) -> Option<String> {
+    meta.reached_at.clone().or_else(|| known_peer_urls(meta).pop())
 }
 
 /// Where a member is, according to its settings.
@@ -304,13 +307,15 @@ enum Occupant {
     Copy,
 }
 
-/// Records for later starts where the cluster knows this member, and where it was reached last. Never returns.
+/// Records for later starts where the cluster knows this member, and where it is first reached. Never returns.
+///
+/// Each is written once at most, and only after a move: the thread of the actor waits for it.
 pub(super) async fn remember(
     moving: &mut JoinSet<String>,
     reached_at: &mut watch::Receiver<Option<String>>,
     directory: &mut Directory,
 ) {
-    let mut next_change = Instant::now();
+    let mut reached = None;
     loop {
         let before = directory.meta().expect("the directory has an identity").clone();
         let mut meta = before.clone();
@@ -319,11 +324,12 @@ pub(super) async fn remember(
             Some(told) = moving.join_next() => {
                 meta = known_at(told.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
             }
-            // Peers that reach it at different URLs must not keep the disk busy.
-            Ok(()) = sleep_until(next_change).then(|()| reached_at.changed()) => next_change = Instant::now() + PAUSE,
+            Ok(()) = reached_at.changed(), if reached.is_none() => reached.clone_from(&reached_at.borrow()),
             else => std::future::pending().await,
         }
-        meta.reached_at.clone_from(&reached_at.borrow_and_update());
+        if reached.is_some() && reached != self::reached_at(&meta) {
+            meta.reached_at.clone_from(&reached);
+        }
         if meta != before
             && let Err(error) = directory.update(meta)
         {

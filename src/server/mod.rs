@@ -107,7 +107,7 @@ impl Server {
         let (client_addresses, peer_addresses) = (listeners.client_addresses(), listeners.peer_addresses());
 
         let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
-        let introduction = OwnIntroduction::new(introduction(&node, &own_address), meta.reached_at.clone());
+        let introduction = OwnIntroduction::new(introduction(&node, &own_address), address::reached_at(meta));
         let reached_at = introduction.reached_at();
         let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
         let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
@@ -310,6 +310,7 @@ fn with_registry(
     tls: &PortsTls,
 ) -> RaftService {
     let raft = raft.asking(dialer.clone(), config.others().into_iter().map(|(name, _)| name).collect());
+    let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
     match directory::doubts_last(meta) {
         Some(lasts) => raft.doubting(Dialer::new(tls.peers.clone(), None), lasts),
         None => raft,

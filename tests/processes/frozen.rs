@@ -32,3 +32,26 @@ async fn a_frozen_first_endpoint_holds_nothing_up_and_gets_no_write() {
     cluster.nodes[0].thaw();
     cluster.nodes[0].eventually_gets("k", |value| value == Some("x")).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_frozen_leader_is_replaced_before_any_election_timeout() {
+    let mut cluster = Cluster::new(3);
+    for node in &mut cluster.nodes {
+        node.flags.push("--election-timeout=8s".to_owned());
+        node.start();
+    }
+    let leader = cluster.leader().await;
+    let followers = [1, 2].map(|next| &cluster.nodes[(leader + next) % 3]);
+    for follower in followers {
+        follower.eventually_logs("follows the pulse of a leader").await;
+    }
+    cluster.nodes[leader].freeze();
+    let frozen_at = tokio::time::Instant::now();
+    for follower in followers {
+        follower.eventually_sets("k", "v").await;
+    }
+    // A fifth of it is needed. Without the pulse, nobody would have asked for a vote yet.
+    assert!(frozen_at.elapsed().as_secs() < 7, "{}", followers[0].log_tail());
+    cluster.nodes[leader].thaw();
+    cluster.nodes[leader].eventually_gets("k", |value| value == Some("v")).await;
+}

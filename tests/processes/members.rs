@@ -198,8 +198,9 @@ async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
     cluster.nodes[2].eventually_sets("k", "through a follower that has started").await;
     assert_eq!(cluster.leader().await, 0);
     // And after that, only its directory knows. It needs the vote of one, and the other stays away.
+    cluster.nodes[2].kill();
     for _ in 0..2 {
-        cluster.nodes.iter_mut().for_each(Node::kill);
+        cluster.nodes[..2].iter_mut().for_each(Node::kill);
         cluster.nodes[..2].iter_mut().for_each(Node::start);
         for node in &cluster.nodes[..2] {
             node.eventually_sets("k", "after all have started again").await;
@@ -215,6 +216,22 @@ async fn a_wrong_address_does_not_hide_a_leader_that_was_moved_while_it_was_down
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_address_does_not_hide_a_leader_whose_flag_is_out_of_date() {
     a_leader_is_found_where_only_its_peers_knew_it(true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_nobody_can_reach_gives_way() {
+    let mut cluster = three().await;
+    for node in &mut cluster.nodes {
+        node.kill();
+    }
+    // n1 listens where nobody looks, and is elected: it reaches n2, and n2 reaches nobody.
+    cluster.nodes[0].peer_port = free_ports(1)[0];
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.nodes[0].eventually_sets("k", "n1 leads, for want of another majority").await;
+    cluster.nodes[2].start();
+    for node in &cluster.nodes[1..] {
+        node.eventually_sets("k", "another one leads").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -69,6 +69,18 @@ pub enum Event {
         /// What the process there says about itself.
         process: Process,
     },
+    /// This node finds a peer at none of its URLs. That holds until [`Event::Linked`].
+    Unreachable {
+        /// The peer.
+        to: NodeId,
+    },
+    /// The pulse of a leader has stopped, or is not missed any more.
+    Pulse {
+        /// Whose it is.
+        from: NodeId,
+        /// It is overdue.
+        has_stopped: bool,
+    },
     /// A node was refused because another process runs with the same data directory.
     CopyRefused {
         /// Who it says it is.

@@ -43,6 +43,7 @@ mod credit;
 mod database_file;
 mod deletion_expiry;
 mod disk_probe;
+mod doubt;
 mod event;
 mod failure;
 mod feature_level;

@@ -39,6 +39,7 @@ use crate::cache::EntryCache;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::deletion_expiry::DeletionExpiry;
+use crate::doubt::Doubt;
 use crate::event::{Effects, Event};
 use crate::failure::refuse;
 use crate::forwarding::Forwarding;
@@ -70,6 +71,7 @@ pub struct Node {
     memberships: Memberships,
     reconfiguration: Reconfiguration,
     peers: Peers,
+    doubt: Doubt,
     fitness: Fitness,
     lease_clock: LeaseClock,
     deletion_expiry: DeletionExpiry,
@@ -103,6 +105,7 @@ impl Node {
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
             peers: Peers::new(config.identity.node),
+            doubt: Doubt::default(),
             fitness: Fitness::default(),
             lease_clock: LeaseClock::default(),
             deletion_expiry: DeletionExpiry::default(),
@@ -148,7 +151,10 @@ impl Node {
     fn on_event(&mut self, event: Event, effects: &mut Effects) {
         match event {
             // Time has passed.
-            Event::Ticks(count) => self.on_ticks(count, effects),
+            Event::Ticks(count) => {
+                self.on_ticks(count, effects);
+                self.review_doubt(count, effects);
+            }
             // The log has flushed, or its credit has changed.
             Event::Log(report) => self.on_log(&report, effects),
             // A peer's request is checked first; only the core looks at its term.
@@ -162,7 +168,16 @@ impl Node {
             // The messages on their way to a peer are lost.
             Event::LinkLost { to } => self.on_disconnected(to, Input::LinkLost { to }, effects),
             // This node has reached a peer.
-            Event::Linked { to, process } => self.peers.linked(to, process),
+            Event::Linked { to, process } => {
+                self.peers.linked(to, process);
+                self.doubt.set_reachable(to, true);
+            }
+            // Either may speak against the leader.
+            Event::Unreachable { to } => self.doubt.set_reachable(to, false),
+            Event::Pulse { from, has_stopped } => {
+                self.doubt.set_pulse(from, has_stopped);
+                self.review_doubt(0, effects);
+            }
             // Two processes run with one data directory.
             Event::CopyRefused { from, introduction } => {
                 self.peers.remember_copy(from, introduction, self.pending.now_ms());

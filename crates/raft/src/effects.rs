@@ -55,6 +55,12 @@ pub enum Input {
         /// The peer.
         from: NodeId,
     },
+    /// Whether this node wants another leader than that of its term, whatever it hears from that one. While it does, it
+    /// takes entries as before, but campaigns and votes as if the leader's stream were lost. A doubt ends with the term.
+    Doubt {
+        /// It does.
+        is_doubted: bool,
+    },
     /// The link to this peer broke: everything in flight is lost and will not be answered. A transfer of a database
     /// file has a connection of its own and may go on.
     LinkLost {

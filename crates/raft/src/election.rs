@@ -7,11 +7,12 @@
 //!
 //! When the stream that carried the leader's appends breaks, the leader is probably dead, and its followers need not
 //! wait: they ask for pre-votes one after another, a bounded number of times per term. Voters whose own stream is
-//! intact refuse, so nobody is elected if only one follower's link breaks.
+//! intact refuse, so nobody is elected if only one follower's link breaks. A follower that doubts its leader does the
+//! same, and hearing the leader does not end that.
 
 use std::collections::BTreeMap;
 
-use lograft_types::{HardState, LogIndex, NodeId, Term, WriteSeq, mark};
+use lograft_types::{EntryId, HardState, LogIndex, NodeId, Term, WriteSeq, mark};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::Rng;
 
@@ -23,6 +24,9 @@ use super::{Raft, Role};
 
 /// After a refusal, a node whose leader's stream broke asks again after a random number of ticks in this range.
 const RETRY_TICKS: std::ops::RangeInclusive<u32> = 2..=5;
+
+/// After so many election timeouts without a loss, a node has all its early campaigns again: a term can last for months.
+const STEADY_TIMEOUTS: u32 = 60;
 
 /// Follows a leader, or waits for one.
 #[derive(Clone, Debug)]
@@ -63,6 +67,10 @@ struct StreamLoss {
     campaign_in_ticks: Option<u32>,
     /// How many such campaigns are left in this term.
     campaigns_left: u32,
+    /// For how long nothing was lost.
+    steady_ticks: u32,
+    /// Where this node's log ended when it began to doubt its leader: see [`super::Input::Doubt`].
+    doubted_at: Option<EntryId>,
 }
 
 impl Follower {
@@ -99,6 +107,10 @@ impl ElectionTimer {
         self.elapsed_ticks = self.timeout_ticks;
     }
 
+    pub(super) const fn doubts_leader(&self) -> bool {
+        self.stream_loss.doubted_at.is_some()
+    }
+
     /// The leader was heard.
     pub(super) fn leader_heard(&mut self, config: &Config, rng: &mut Xoshiro256PlusPlus) {
         self.restart(config, rng);
@@ -109,11 +121,16 @@ impl ElectionTimer {
 
 impl StreamLoss {
     fn none(config: &Config) -> Self {
-        Self { lost: false, campaign_in_ticks: None, campaigns_left: config.stream_loss_campaigns }
+        let campaigns_left = config.stream_loss_campaigns;
+        Self { lost: false, campaign_in_ticks: None, campaigns_left, steady_ticks: 0, doubted_at: None }
     }
 
     /// Whether an early campaign is due now.
-    fn tick(&mut self) -> bool {
+    fn tick(&mut self, config: &Config) -> bool {
+        self.steady_ticks = if self.lost { 0 } else { self.steady_ticks.saturating_add(1) };
+        if self.steady_ticks / STEADY_TIMEOUTS >= config.election_timeout_ticks {
+            self.campaigns_left = config.stream_loss_campaigns;
+        }
         self.campaign_in_ticks = self.campaign_in_ticks.map(|ticks| ticks.saturating_sub(1));
         self.campaign_in_ticks == Some(0)
     }
@@ -139,7 +156,7 @@ impl Raft {
             } else {
                 self.timer.restart(&self.config, &mut self.rng);
             }
-        } else if self.timer.stream_loss.tick() {
+        } else if self.timer.stream_loss.tick(&self.config) {
             self.campaign_early(out);
         }
     }
@@ -159,6 +176,15 @@ impl Raft {
         self.timer.stream_loss.campaign_in_ticks = Some(delay_ticks);
         if delay_ticks == 0 {
             self.campaign_early(out);
+        }
+    }
+
+    /// See [`super::Input::Doubt`].
+    pub(super) fn doubt(&mut self, is_doubted: bool, out: &mut Effects) {
+        let Some(leader) = self.term_leader.filter(|leader| *leader != self.config.id) else { return };
+        self.timer.stream_loss.doubted_at = is_doubted.then(|| self.log.last());
+        if is_doubted {
+            self.stream_lost(leader, out);
         }
     }
 
@@ -266,6 +292,7 @@ impl Raft {
         out: &mut Effects,
     ) {
         let sticky = self.hears_a_leader() && !request.leadership_transfer;
+        let doubted_at = self.timer.stream_loss.doubted_at;
         if !sticky && !request.pre_vote && request.term > self.term() {
             self.adopt_term(request.term, out);
         }
@@ -274,7 +301,10 @@ impl Raft {
             || (request.term == term && vote.is_none_or(|vote| vote == from) && self.leader().is_none());
         // The voter's log must not be ahead of the candidate's. Last terms are compared first, then lengths (§5.4.1).
         let candidate_is_behind = request.last < self.log.last();
-        let granted = !sticky && vote_is_free && !candidate_is_behind;
+        // While a doubted leader writes, each request is behind by the time that it arrives. A pre-vote promises nothing, and
+        // the next term stops that leader.
+        let is_only_late = request.pre_vote && doubted_at.is_some_and(|last| request.last >= last);
+        let granted = !sticky && vote_is_free && (!candidate_is_behind || is_only_late);
         self.mark_vote(from, request, sticky, granted);
         if granted && !request.pre_vote {
             self.timer.restart(&self.config, &mut self.rng);
@@ -290,8 +320,12 @@ impl Raft {
         } else {
             self.promises.send(message, WriteSeq::ZERO, out);
         }
-        if request.pre_vote && !sticky && candidate_is_behind {
+        if request.pre_vote && !sticky && candidate_is_behind && doubted_at.is_none() {
             self.campaign_instead(out);
+        }
+        if doubted_at.is_some() && candidate_is_behind && !granted {
+            // Another node wants a new leader, too, and this one can win: even with no early campaign left.
+            self.timer.run_out();
         }
     }
 

@@ -74,6 +74,10 @@ impl Raft {
         }
         self.term_leader = Some(leader);
         self.fitness.leader_heard();
+        if self.timer.doubts_leader() && self.takes_part_in_elections() {
+            // Its timer runs on, and so does a round of pre-votes.
+            return Ok(());
+        }
         self.role = Role::Follower(Follower::of(leader));
         self.timer.leader_heard(&self.config, &mut self.rng);
         Ok(())

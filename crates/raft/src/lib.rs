@@ -245,6 +245,7 @@ impl Raft {
             }
             // The leader is probably dead.
             Input::StreamLost { from } => self.stream_lost(from, out),
+            Input::Doubt { is_doubted } => self.doubt(is_doubted, out),
             // Everything in flight to a follower is lost.
             Input::LinkLost { to } => self.link_lost(to, out),
             // A follower still needs a database file.

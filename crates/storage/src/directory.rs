@@ -78,7 +78,7 @@ pub struct Meta {
     /// Where peers reach the node, if it has told its cluster so since the first start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peer_url: Option<String>,
-    /// The URL at which a peer has reached the node last.
+    /// The URL at which peers have reached the node, if that was once another one than its cluster knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reached_at: Option<String>,
     /// The backup with which the cluster began; `None` if it began empty.

@@ -76,7 +76,9 @@ impl Bench {
         loop {
             let told = timeout(PATIENCE, self.lane.recv()).await.expect("the actor is told");
             match told.expect("the link lives") {
-                PeerEvent::Event(Event::Handshake { .. } | Event::Linked { .. }) => {}
+                PeerEvent::Event(
+                    Event::Handshake { .. } | Event::Linked { .. } | Event::Unreachable { .. },
+                ) => {}
                 PeerEvent::Event(event) => return event,
                 other => panic!("{other:?}"),
             }

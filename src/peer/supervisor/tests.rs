@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use lograft_kv::Command;
+use lograft_node::Introduction;
 use lograft_node::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, ClientResponse, DiskWatermark, NodeConfig, PeerRequest, RequestError,

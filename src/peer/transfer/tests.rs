@@ -92,6 +92,15 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
+    type PulseStream = Answers<v1::PulseResponse>;
+
+    async fn pulse(
+        &self,
+        _: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Answer<Self::PulseStream>, Status> {
+        Err(Status::unimplemented("like an older version"))
+    }
+
     type ForwardStream = Answers<v1::ForwardResponse>;
 
     async fn forward(

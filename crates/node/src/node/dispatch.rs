@@ -169,17 +169,15 @@ impl Node {
     /// Stops waiting for a leader that fell silent and was replaced. Its link breaks only after two election timeouts. A leader
     /// that has handed over was heard until then, and still answers.
     fn take_back_forwards(&mut self, effects: &mut Effects) {
-        let former = self.raft.leader().and_then(|leader| self.forwarding.led_by(leader));
-        let Some(silent_ms) = former.and_then(|former| self.peers.silent_ms(former, self.pending.now_ms()))
-        else {
-            return;
-        };
-        if silent_ms < self.config.election_timeout_ms() / 2 {
-            return;
-        }
-        for id in self.pending.open_forwards() {
+        let former = self.raft.leader().and_then(|leader| self.forwarding.led_by(leader, &self.pending));
+        let silent_ms = former.and_then(|former| self.peers.silent_ms(former, self.pending.now_ms()));
+        let was_silent =
+            silent_ms.is_some_and(|silent_ms| silent_ms >= self.config.election_timeout_ms() / 2);
+        // Others may have missed its pulse sooner than this node.
+        let Some(gone) = former.filter(|_| was_silent).or(self.doubt.without_pulse()) else { return };
+        for id in self.forwarding.left_with(gone) {
             mark!(ForwardTakenBack);
-            let reason = format!("the leader was silent for {silent_ms} ms, and another one was elected");
+            let reason = "the leader was silent, and another one was elected".to_owned();
             self.on_forward_done(id, Err(ForwardFailure::Lost { reason }), effects);
         }
     }

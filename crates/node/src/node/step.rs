@@ -292,4 +292,14 @@ impl Node {
         self.peers.disconnected(peer);
         self.step(input, StepPayloads::Nothing, effects);
     }
+
+    /// Tells the core if this node has begun or ceased to doubt its leader, now that so many ticks have passed.
+    pub(super) fn review_doubt(&mut self, ticks: u32, effects: &mut Effects) {
+        if let Some(input) = self.doubt.after(ticks, &self.raft, self.config.raft.election_timeout_ticks) {
+            if matches!(input, Input::Doubt { is_doubted: true }) {
+                tracing::warn!(node = %self.config.name, "cannot reach its leader, and asks for another one");
+            }
+            self.step(input, StepPayloads::Nothing, effects);
+        }
+    }
 }

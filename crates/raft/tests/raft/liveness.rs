@@ -181,6 +181,86 @@ fn campaigns_ahead_of_the_timeout_are_bounded_in_a_term() {
 }
 
 #[test]
+fn early_campaigns_come_back_in_a_long_term() {
+    let one = |node| Config { stream_loss_campaigns: 1, ..test_config(node) };
+    let mut cluster = Cluster::with_config(&[(0, &[]), (0, &[]), (0, &[])], one);
+    cluster.elect(1);
+    for _ in 0..2 {
+        assert!(!cluster.step(2, Input::StreamLost { from: id(1) }).messages.is_empty());
+        cluster.run(62 * TIMEOUT);
+    }
+    assert_eq!(cluster.leaders(), [(1, 1)]);
+}
+
+#[test]
+fn a_leader_that_is_heard_is_replaced_once_a_majority_doubts_it() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    cluster.step(2, Input::Doubt { is_doubted: true });
+    cluster.run(LONG);
+    assert_eq!(cluster.leaders(), [(1, 1)], "one doubt changes nothing");
+    cluster.step(3, Input::Doubt { is_doubted: true });
+    cluster.run(2 * TIMEOUT);
+    let leaders = cluster.leaders();
+    assert!(matches!(leaders[..], [(2 | 3, 2)]), "{leaders:?}");
+    cluster.run(LONG);
+    assert_eq!(cluster.leaders(), leaders, "the doubts have ended with their term");
+}
+
+#[test]
+fn a_doubted_leader_is_replaced_although_its_entries_overtake_each_request_for_a_vote() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    for node in [2, 3] {
+        cluster.step(node, Input::Doubt { is_doubted: true });
+    }
+    cluster.network.clear();
+    for _ in 0..3 * TIMEOUT {
+        for node in 1..=3 {
+            cluster.tick(node, 1);
+            cluster.persist(node);
+        }
+        let requests = std::mem::take(&mut cluster.network);
+        cluster.propose(1, 1);
+        cluster.deliver_all();
+        requests.into_iter().for_each(|request| drop(cluster.deliver(request)));
+    }
+    let leaders = cluster.leaders();
+    assert!(matches!(leaders[..], [(2 | 3, _)]), "{leaders:?}");
+}
+
+#[test]
+fn a_follower_that_doubts_first_and_is_ahead_campaigns_again_when_the_other_one_doubts() {
+    let one = |node| Config { stream_loss_campaigns: 1, ..test_config(node) };
+    let mut cluster = Cluster::with_config(&[(0, &[]), (0, &[]), (0, &[])], one);
+    cluster.elect(1);
+    cluster.cut_one_way(1, 3);
+    cluster.propose(1, 1);
+    cluster.settle();
+    cluster.crash(1);
+    let delay = test_config(id(3)).stream_loss_delay_ticks;
+    for node in [2, 3] {
+        cluster.step(node, Input::Doubt { is_doubted: true });
+        cluster.settle();
+    }
+    cluster.run(delay + 2);
+    assert_eq!(cluster.leaders(), [(2, 2)]);
+}
+
+#[test]
+fn a_doubt_costs_no_majority_and_can_end() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    cluster.crash(3);
+    cluster.step(2, Input::Doubt { is_doubted: true });
+    cluster.run(LONG);
+    assert_eq!((cluster.leaders(), cluster.raft(2).leader()), (vec![(1, 1)], None));
+    cluster.step(2, Input::Doubt { is_doubted: false });
+    cluster.run(TIMEOUT);
+    assert_eq!(cluster.raft(2).leader(), Some(id(1)));
+}
+
+#[test]
 fn the_loss_of_another_stream_is_no_news() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);

@@ -231,3 +231,61 @@ fn a_node_with_certificates_also_looks_for_peers_that_speak_tls_meanwhile() {
         assert_eq!(peers[0].peer_urls, wanted);
     }
 }
+
+#[test]
+fn a_leader_that_stays_out_of_reach_is_doubted_until_it_is_found() {
+    let mut bench = of_three();
+    let timeout = bench.node.config.raft.election_timeout_ticks;
+    let follows_after = |bench: &mut Bench, ticks| {
+        for _ in 0..ticks {
+            bench.turn([Event::Ticks(1)]);
+            leads(bench, N2, 1);
+        }
+        bench.node.raft().leader() == Some(N2)
+    };
+    leads(&mut bench, N2, 1);
+    bench.persist();
+    bench.turn([Event::Unreachable { to: N2 }]);
+    assert!(follows_after(&mut bench, timeout), "it may just have started");
+    assert!(!follows_after(&mut bench, timeout));
+    bench.turn([Event::Linked { to: N2, process: Introduction::default().process() }]);
+    assert!(follows_after(&mut bench, 1));
+}
+
+#[test]
+fn only_the_leaders_pulse_is_missed() {
+    let mut bench = of_three();
+    leads(&mut bench, N2, 1);
+    bench.turn([Event::Ticks(1)]);
+    let mut follows_after = |from, has_stopped| {
+        bench.turn([Event::Pulse { from, has_stopped }]);
+        leads(&mut bench, N2, 1);
+        bench.node.raft().leader() == Some(N2)
+    };
+    assert!(follows_after(N3, true));
+    assert!(!follows_after(N2, true));
+    assert!(follows_after(N2, false));
+}
+
+#[test]
+fn what_was_forwarded_to_a_leader_without_a_pulse_is_taken_back_once_it_is_replaced() {
+    for is_missed_first in [true, false] {
+        let mut bench = of_three();
+        leads(&mut bench, N2, 1);
+        let write = || set("k", "v");
+        let stops = || [Event::Pulse { from: N2, has_stopped: true }];
+        let earlier = bench.ask(write());
+        if is_missed_first {
+            bench.turn(stops());
+            assert!(bench.response_to(earlier).is_none(), "it may come back");
+        }
+        leads(&mut bench, N3, 2);
+        let later = bench.ask(write());
+        if !is_missed_first {
+            assert!(bench.response_to(earlier).is_none(), "it may have handed over");
+            bench.turn(stops());
+        }
+        assert!(matches!(bench.error(earlier), Some(RequestError::UnknownOutcome { .. })));
+        assert!(bench.response_to(later).is_none());
+    }
+}
