@@ -430,14 +430,14 @@ impl Api {
                     right.map_or(Denial::OfLease, Denial::Forbidden)
                 }
                 Refusal::NoLease(lease) if user.is_some() && self.audit.is_some() => {
-                    if let Ok((_, store)) = self.view(Consistency::Serializable, timeout).await {
+                    if let Ok((_, store)) = Box::pin(self.view(Consistency::Serializable, timeout)).await {
                         self.note_foreign_lease(&store, *lease, Act::of(&sent, None));
                     }
                     return Ok(answer);
                 }
                 _ => return Ok(answer),
             };
-            return Err(self.refuse(denial, &sent, timeout).await);
+            return Err(Box::pin(self.refuse(denial, &sent, timeout)).await);
         }
     }
 
@@ -512,7 +512,7 @@ impl Api {
         }
         match judged {
             Ok(signer) => Ok(Command::By(signer, Box::new(command))),
-            Err(denial) => Err(self.refuse(denial, &command, timeout).await),
+            Err(denial) => Err(Box::pin(self.refuse(denial, &command, timeout)).await),
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use axum::http::HeaderMap;
 use tonic::metadata::MetadataMap;
 
 /// How long before its deadline a request is answered at most.
@@ -13,7 +14,12 @@ const MAX_MARGIN: Duration = Duration::from_millis(250);
 /// The timeout of the request, less a fifth (at most 250 ms) for the way back: a client that times out by
 /// itself does not learn the outcome of its write. `None` if the header is missing or malformed.
 pub(super) fn of(metadata: &MetadataMap) -> Option<Duration> {
-    let timeout = parse(metadata.get("grpc-timeout")?.to_str().ok()?)?;
+    of_headers(metadata.as_ref())
+}
+
+/// The same from the headers of a call.
+pub(super) fn of_headers(headers: &HeaderMap) -> Option<Duration> {
+    let timeout = parse(headers.get("grpc-timeout")?.to_str().ok()?)?;
     Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))
 }
 

@@ -6,6 +6,7 @@
 mod auth;
 mod cluster;
 mod deadline;
+pub(crate) mod direct;
 mod health;
 mod kv;
 mod lease;

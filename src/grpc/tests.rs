@@ -241,6 +241,50 @@ async fn bytes_that_are_not_utf8_are_invalid() {
 }
 
 #[tokio::test]
+async fn a_call_gets_the_same_response_directly_as_from_the_library() {
+    let (port, mut kv) = port().await;
+    kv.set(set("k", "v")).await.unwrap();
+    let framed =
+        |flag: u8, message: &[u8]| [&[flag], &(message.len() as u32).to_be_bytes()[..], message].concat();
+    let whole = framed(0, &get("k").encode_to_vec());
+    let bodies = [
+        vec![whole.clone()],
+        whole.chunks(3).map(<[u8]>::to_vec).collect(),
+        vec![whole.clone(), whole.clone()],
+        vec![whole.repeat(2)],
+        vec![whole.clone(), vec![0]],
+        vec![whole[..whole.len() - 1].to_vec()],
+        vec![framed(1, &get("k").encode_to_vec())],
+        vec![framed(0, &[0xff])],
+        vec![framed(0, &[])],
+        vec![],
+    ];
+    let mut channel = port.channel().await;
+    for parts in bodies {
+        let mut responses = Vec::new();
+        // Only the library serves the second one.
+        for content_type in ["application/grpc", "application/grpc+proto"] {
+            let parts = tokio_stream::iter(parts.clone()).map(Ok::<_, Status>);
+            let request = http::Request::post("/lograft.v1.Kv/Get").header("content-type", content_type);
+            let request = request.body(tonic::body::Body::new(axum::body::Body::from_stream(parts)));
+            std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+            let (mut head, mut body) = channel.call(request.unwrap()).await.unwrap().into_parts();
+            head.headers.remove("date");
+            let mut said = format!("{} {:?}", head.status, head.headers);
+            while let Some(frame) = std::future::poll_fn(|context| {
+                http_body::Body::poll_frame(std::pin::Pin::new(&mut body), context)
+            })
+            .await
+            {
+                said += &format!(" {frame:?}");
+            }
+            responses.push(said);
+        }
+        assert_eq!(responses[0], responses[1], "{parts:?}");
+    }
+}
+
+#[tokio::test]
 async fn each_error_of_the_node_has_its_code_and_says_what_is_certain() {
     let (port, mut kv) = port().await;
     let node = NodeId::new(7);

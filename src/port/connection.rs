@@ -26,7 +26,7 @@ use axum::BoxError;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderValue, Request, Response, Version};
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use http_body::Body;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -383,21 +383,25 @@ impl BudgetedRoutes {
             certificate: self.remote.certificate.clone(),
         });
         let is_grpc = grpc::is_grpc(&request);
-        let (head, body) = request.into_parts();
-        let method = is_grpc.then(|| head.uri.path());
-        let body = if self.port.is_stream_of_client(head.uri.path()) {
-            let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
-            axum::body::Body::new(IncomingBody::new(body, Arc::clone(&ticket), timeout, method))
-        } else {
-            axum::body::Body::new(IncomingBody::new(body, Arc::clone(&ticket), timeout, method))
-        };
-        let mut request = Request::from_parts(head, body);
         let caller =
             Caller::of(request.headers(), self.remote.certificate.as_deref(), self.remote.is_private);
+        let (mut head, body) = request.into_parts();
         if let (Some(certificate), Audience::Peers) = (&self.remote.certificate, self.port.audience) {
-            request.extensions_mut().insert(Arc::clone(certificate));
+            head.extensions.insert(Arc::clone(certificate));
         }
-        let served = self.port.routes.clone().call(request);
+        let method = is_grpc.then(|| head.uri.path());
+        let served = if self.port.is_stream_of_client(head.uri.path()) {
+            let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
+            let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, method);
+            self.port.routes.clone().call(Request::from_parts(head, body)).boxed()
+        } else {
+            let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, method);
+            let request = Request::from_parts(head, body);
+            match &self.port.direct {
+                Some(direct) => direct.serve(request),
+                None => self.port.routes.clone().call(request).boxed(),
+            }
+        };
         // The scopes are no `async fn`s: those would hold `served` twice, and each request would take kilobytes more.
         Box::pin(async move {
             let served = Audit::scope(asked, Trace::scope(trace.clone(), served));

@@ -44,10 +44,11 @@ use handshakes::Handshakes;
 use hosts::Hosts;
 
 use crate::actor::change_feed::MAX_WATCHES;
-use crate::api::ApiError;
+use crate::api::{Api, ApiError};
 use crate::budget::{self, RequestBudget, WORKING};
 use crate::client::HttpUrl;
 use crate::client::net::{Listener, Stream};
+use crate::grpc::direct::DirectCalls;
 use crate::grpc::is_grpc;
 use crate::http::is_foreign;
 use crate::observe::audit::Audit;
@@ -120,6 +121,8 @@ impl Audience {
 pub(crate) struct Port {
     audience: Audience,
     routes: Router,
+    /// Comes before the routes.
+    direct: Option<Arc<DirectCalls>>,
     budget: RequestBudget,
     timeouts: Timeouts,
     tls: Option<Arc<Tls>>,
@@ -156,6 +159,7 @@ impl Port {
         Self {
             audience,
             routes,
+            direct: None,
             budget: RequestBudget::new(limits),
             timeouts,
             tls: None,
@@ -189,6 +193,11 @@ impl Port {
             handshakes.failures() as f64
         });
         Self { metrics: Some(Arc::clone(metrics)), ..self }
+    }
+
+    /// The same for routes that serve the keys of this API: the most frequent calls go there directly.
+    pub(crate) fn calling(self, api: Api) -> Self {
+        Self { direct: Some(Arc::new(DirectCalls::new(api, self.routes.clone()))), ..self }
     }
 
     /// The same for a restored cluster, which also takes requests that are meant for this one.

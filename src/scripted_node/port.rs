@@ -49,8 +49,8 @@ impl Port {
     /// With a place for this many connections, and with these time limits.
     pub(crate) async fn open_with(limits: Limits, connections: usize, timeouts: Timeouts) -> Self {
         let (api, script) = api(limits);
-        let routes = client_router(api);
-        let port = port::Port::new(Audience::Clients, routes, &limits, connections, GRACE);
+        let routes = client_router(api.clone());
+        let port = port::Port::new(Audience::Clients, routes, &limits, connections, GRACE).calling(api);
         Self::serve(script, port.with_timeouts(timeouts)).await
     }
 
@@ -63,7 +63,8 @@ impl Port {
     pub(crate) async fn open_in_at(cluster: ClusterId, address: SocketAddr) -> Self {
         let limits = Limits::default();
         let (api, script) = api(limits);
-        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port =
+            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
         Self::serve_at(script, port.of_cluster(cluster), address).await
     }
 
@@ -71,14 +72,16 @@ impl Port {
     pub(crate) async fn open_tls(tls: Arc<Tls>) -> Self {
         let limits = Limits::default();
         let (api, script) = api(limits);
-        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port =
+            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
         Self::serve(script, port.with_tls(Some(tls))).await
     }
 
     /// The client port of this scripted node.
     pub(crate) async fn open_api((api, script): (Api, Script)) -> Self {
         let limits = Limits::default();
-        let port = port::Port::new(Audience::Clients, client_router(api), &limits, 1000, GRACE);
+        let port =
+            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
         Self::serve(script, port).await
     }
 

@@ -328,7 +328,7 @@ fn member_ports(
     let raft = RaftServer::new(raft.reporting(api.clone())).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
     let peers = peer_router(api.handle().clone(), raft);
     let mut ports = Ports::new(config, observer_router(api.clone()), client_router(api.clone()), peers);
-    let clients = ports.clients.measured(api.handle().metrics()).audited(audit);
+    let clients = ports.clients.calling(api.clone()).measured(api.handle().metrics()).audited(audit);
     ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);
     ports
 }
