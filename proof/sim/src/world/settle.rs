@@ -2,7 +2,7 @@
 //! in a way whose result is known; see `disturb`.
 
 use bytes::Bytes;
-use lograft_node::{ClientToken, Node};
+use lograft_node::{ClientToken, ForwardRequest, Node};
 use lograft_raft::Response;
 
 use super::{Happening, Machine, World};
@@ -197,6 +197,16 @@ impl World<'_> {
         };
         if self.agenda.values().any(is_a_vote) {
             return Some("a vote is on its way".to_owned());
+        }
+        // Its client may have given up long ago.
+        let is_a_handover = |happening: &Happening| {
+            let Happening::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = happening else {
+                return false;
+            };
+            matches!(request, ForwardRequest::HandOver(_))
+        };
+        if self.agenda.values().any(is_a_handover) {
+            return Some("a request to hand over is on its way".to_owned());
         }
         let waits = (self.clients.waiting(), self.forwarded.len(), self.awaited.len(), self.exchanges.len());
         let oldest = self.exchanges.first_key_value();
