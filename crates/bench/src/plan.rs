@@ -94,16 +94,15 @@ impl Plan {
     /// The value that the write with this sequence number stores in a key.
     pub(super) fn value(&self, key: u64, sequence: u64) -> String {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(mix(mix(self.seed, key), sequence));
-        let mut value = String::with_capacity(self.value_bytes + 9);
-        while value.len() < self.value_bytes {
-            // Ten characters of six bits each fit into a number.
+        let mut value = vec![0; self.value_bytes];
+        // Ten characters of six bits each fit into a number.
+        for characters in value.chunks_mut(10) {
             let bits = random.next_u64();
-            let character =
-                |place: u32| char::from(ALPHABET[(bits >> (6 * place)) as usize % ALPHABET.len()]);
-            value.extend((0..10).map(character));
+            for (place, character) in characters.iter_mut().enumerate() {
+                *character = ALPHABET[(bits >> (6 * place)) as usize % ALPHABET.len()];
+            }
         }
-        value.truncate(self.value_bytes);
-        value
+        String::from_utf8(value).expect("the alphabet is ASCII")
     }
 }
 

@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream;
 use prost::Message;
 use tonic::client::Grpc;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
@@ -14,6 +14,9 @@ use super::{Error, v1};
 
 /// The largest response: a server may allow values far above the default limit of gRPC clients.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
+
+/// The first size of the two buffers of a call, which grow with their message. The library's own is 8 KiB.
+const BUFFER_BYTES: usize = 512;
 
 type ResponseFuture<A> = BoxFuture<'static, Result<A, Status>>;
 
@@ -136,6 +139,10 @@ impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
+    }
+
     fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         buffer.put(message);
         Ok(())
@@ -145,6 +152,10 @@ impl Encoder for RawCodec {
 impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
+    }
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))

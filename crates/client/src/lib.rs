@@ -475,9 +475,13 @@ impl Client {
         let mut running: FuturesUnordered<BoxFuture<'a, (usize, Result<T, Failure>)>> =
             FuturesUnordered::new();
         let mut tried: Vec<(usize, Option<Failure>)> = Vec::new();
-        let mut try_next = Instant::now();
         let waited_in_vain = loop {
-            let left = untried.len() as u32;
+            if let Some(at) = untried.next() {
+                tried.push((at, None));
+                running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
+            }
+            let (left, now) = (untried.len() as u32, Instant::now());
+            let share = deadline.saturating_duration_since(now) / (left + 2);
             tokio::select! {
                 biased;
                 Some((at, outcome)) = running.next() => match outcome {
@@ -493,17 +497,13 @@ impl Client {
                         if !goes_on || (left == 0 && running.is_empty()) {
                             break None;
                         }
-                        try_next = Instant::now();
+                        if left > 0 && deadline <= Instant::now() {
+                            break Some(Failure::Silent(self.command_timeout));
+                        }
                     }
                 },
                 () = sleep_until(deadline) => break Some(Failure::Silent(self.command_timeout)),
-                () = sleep_until(try_next), if left > 0 => {
-                    let at = untried.next().expect("some are left");
-                    tried.push((at, None));
-                    running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
-                    let share = deadline.saturating_duration_since(Instant::now()) / (left + 1);
-                    try_next = Instant::now() + SLOW_AFTER.min(share);
-                }
+                () = sleep_until(now + SLOW_AFTER.min(share)), if left > 0 => {}
             }
         };
         // If the answer of one endpoint decided the race, leave out those that had not responded yet.
@@ -624,6 +624,17 @@ mod tests {
             assert!(refused.contains(elsewhere) && refused.contains("https://"), "{refused}");
             assert!(connect(elsewhere, true).is_ok(), "{elsewhere}");
         }
+    }
+
+    #[tokio::test]
+    async fn neither_the_first_attempt_nor_the_one_after_a_failure_waits_for_a_timer() {
+        let endpoints = vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()];
+        let client = Client::new(&Options { endpoints, ..Options::default() }).unwrap();
+        let attempt = |at| {
+            let outcome = if at == 0 { Err(Failure::NotConnected(String::new())) } else { Ok(()) };
+            std::future::ready(outcome).boxed()
+        };
+        assert!(matches!(client.race(client.deadline(), attempt).now_or_never(), Some(Ok((1, ())))));
     }
 
     #[test]
