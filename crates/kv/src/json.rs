@@ -238,10 +238,13 @@ enum Form {
 
 impl<'a> Field<'a> {
     pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
-        let form = if std::str::from_utf8(bytes).is_err() {
+        // The branchless fold is vectorized; the table lookup below is not.
+        let (has_escapes, all_bits) = bytes
+            .iter()
+            .fold((false, 0_u8), |(found, bits), byte| (found | needs_escape(*byte), bits | byte));
+        let form = if !all_bits.is_ascii() && std::str::from_utf8(bytes).is_err() {
             Form::Base64
-        } else if !bytes.iter().fold(false, |found, byte| found | needs_escape(*byte)) {
-            // The common case. The branchless fold is vectorized; the table lookup below is not.
+        } else if !has_escapes {
             Form::Plain
         } else {
             let len = escaped_len(bytes);

@@ -20,6 +20,7 @@ mod effect;
 pub mod fuzzing;
 mod guard;
 mod json;
+mod key;
 mod lease;
 mod leases;
 mod line;
@@ -41,6 +42,7 @@ pub use access::{
 pub use command::{Command, CommandError, Once, Signer};
 pub use deletions::{MAX_DELETIONS, MAX_DELETIONS_BYTES};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease};
 pub use leases::MAX_LEASE_KEYS;
 pub use line::parse::LineError;

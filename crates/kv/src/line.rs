@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::access::Access;
 use crate::effect::{Effect, VersionedValue};
 use crate::json::Field;
+use crate::key::Key;
 use crate::lease::Lease;
-use crate::ordered_map::Key;
 
 /// A line: borrowed from a store to be written, or as it was read.
 #[derive(Clone, Debug)]

@@ -28,8 +28,7 @@ use std::sync::Arc;
 
 use lograft_types::Revision;
 
-/// A key, shared between copies of a node.
-pub(super) type Key = Arc<[u8]>;
+use crate::key::Key;
 
 /// The maximum number of slots of a node. Larger nodes make the tree shallower, and the first change after a clone more
 /// expensive.
@@ -253,7 +252,7 @@ impl<V: MapValue> OrderedMap<V> {
     ///
     /// # Errors
     /// If a key is not above the one before it.
-    pub fn from_sorted(pairs: impl IntoIterator<Item = (Arc<[u8]>, V)>) -> Result<Self, OrderError> {
+    pub fn from_sorted(pairs: impl IntoIterator<Item = (Key, V)>) -> Result<Self, OrderError> {
         let mut leaves = Level::default();
         let mut len = 0;
         for pair in pairs {
@@ -312,7 +311,7 @@ impl<T> Level<T> {
             self.full.push(self.open);
         }
         let nodes = self.full.into_iter().enumerate().map(|(at, slots)| {
-            let bound = if at == 0 { Arc::clone(&first) } else { Arc::clone(&slots[0].0) };
+            let bound = if at == 0 { first.clone() } else { slots[0].0.clone() };
             (bound, Branch::new(node(slots)))
         });
         nodes.collect()
@@ -322,7 +321,12 @@ impl<T> Level<T> {
 impl<V: Clone + MapValue> OrderedMap<V> {
     /// Stores a value and returns the key's previous value. Copies the key's bytes only if the key is new.
     pub fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
-        let (old, sibling) = insert(&mut self.root, key, value);
+        self.update(key, |_| value)
+    }
+
+    /// The same for a value that is made from the previous one. The key is searched for once.
+    pub fn update(&mut self, key: &[u8], make: impl FnOnce(Option<&V>) -> V) -> Option<V> {
+        let Insertion { old, sibling, .. } = insert(&mut self.root, key, make);
         if let Some(sibling) = sibling {
             let left = std::mem::replace(&mut self.root, Arc::new(Node::Inner(Vec::new())));
             // The empty key is a lower bound of every key.
@@ -396,7 +400,7 @@ impl<V: MapValue> Branch<V> {
 
 /// The position of a key in a leaf, or where to insert it.
 ///
-/// Here and in [`child_index`] the search is linear: each comparison reads memory that is cold in a large map. A
+/// Here and in [`child_index`] the search is linear: each comparison of a long key reads memory that is cold in a large map. A
 /// binary search must wait for one comparison before it knows the next, but in a linear scan the processor reads
 /// ahead.
 fn find<V>(pairs: &[(Key, V)], key: &[u8]) -> Result<usize, usize> {
@@ -415,35 +419,65 @@ fn child_index<V>(children: &[Child<V>], key: &[u8]) -> usize {
     children[1..].iter().take_while(|(bound, _)| **bound <= *key).count()
 }
 
-/// Inserts below a node. Returns the key's previous value, and the node's new right sibling if it had to be split.
+/// What an insertion below a node means for the node's parent.
+struct Insertion<V> {
+    /// The key's previous value.
+    old: Option<V>,
+    /// Of the new value.
+    revised_at: Revision,
+    usage: Usage,
+    /// The node's new right sibling, if it had to be split.
+    sibling: Option<Child<V>>,
+}
+
+/// Inserts below a node.
 fn insert<V: Clone + MapValue>(
     node: &mut Arc<Node<V>>,
     key: &[u8],
-    value: V,
-) -> (Option<V>, Option<Child<V>>) {
+    make: impl FnOnce(Option<&V>) -> V,
+) -> Insertion<V> {
     match Arc::make_mut(node) {
-        Node::Leaf(pairs) => match find(pairs, key) {
-            Ok(at) => (Some(std::mem::replace(&mut pairs[at].1, value)), None),
-            Err(at) => {
-                pairs.insert(at, (Key::from(key), value));
-                (None, split(pairs, Node::Leaf))
-            }
-        },
+        Node::Leaf(pairs) => {
+            let found = find(pairs, key);
+            let value = make(found.ok().map(|at| &pairs[at].1));
+            let (revised_at, usage) = (value.revised_at(), Usage::of(key, value.size_bytes()));
+            let (old, sibling) = match found {
+                Ok(at) => (Some(std::mem::replace(&mut pairs[at].1, value)), None),
+                Err(at) => (None, add_slot(pairs, at, (Key::from(key), value), Node::Leaf)),
+            };
+            Insertion { old, revised_at, usage, sibling }
+        }
         Node::Inner(children) => {
             let at = child_index(children, key);
             let branch = &mut children[at].1;
-            branch.newest = branch.newest.max(value.revised_at());
-            branch.usage = branch.usage + Usage::of(key, value.size_bytes());
-            let (old, sibling) = insert(&mut branch.node, key, value);
-            if let Some(old) = &old {
+            let mut insertion = insert(&mut branch.node, key, make);
+            branch.newest = branch.newest.max(insertion.revised_at);
+            branch.usage = branch.usage + insertion.usage;
+            if let Some(old) = &insertion.old {
                 branch.usage = branch.usage - Usage::of(key, old.size_bytes());
             }
-            let Some(sibling) = sibling else { return (old, None) };
-            branch.measure();
-            children.insert(at + 1, sibling);
-            (old, split(children, Node::Inner))
+            if let Some(sibling) = insertion.sibling.take() {
+                branch.measure();
+                insertion.sibling = add_slot(children, at + 1, sibling, Node::Inner);
+            }
+            insertion
         }
     }
+}
+
+/// Adds a slot to those of a node. Returns the node's new right sibling if it had to be split.
+fn add_slot<V: MapValue, T>(
+    slots: &mut Vec<(Key, T)>,
+    at: usize,
+    slot: (Key, T),
+    node: fn(Vec<(Key, T)>) -> Node<V>,
+) -> Option<Child<V>> {
+    // A vector that doubles would leave a third of the map's nodes empty.
+    if slots.len() == slots.capacity() {
+        slots.reserve_exact(MIN_SLOTS);
+    }
+    slots.insert(at, slot);
+    split(slots, node)
 }
 
 /// Removes a key that is below the node.
@@ -474,7 +508,7 @@ fn split<V: MapValue, T>(slots: &mut Vec<(Key, T)>, node: fn(Vec<(Key, T)>) -> N
     let upper = slots.split_off(slots.len() / 2);
     // Keys that arrive in order never touch the lower half again, so it should not keep spare capacity.
     slots.shrink_to_fit();
-    let bound = Arc::clone(&upper[0].0);
+    let bound = upper[0].0.clone();
     Some((bound, Branch::new(node(upper))))
 }
 

@@ -5,6 +5,7 @@
 //! something has changed. Who watches those is told the difference, and all others pass over it.
 
 use std::collections::VecDeque;
+use std::slice;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -93,7 +94,9 @@ pub(crate) struct Changes {
 /// What is known of the changes of one revision, in the order of the keys.
 #[derive(Clone, Debug)]
 enum RevisionChanges {
-    All {
+    /// As most revisions have.
+    One(Arc<Change>),
+    Several {
         changes: Vec<Arc<Change>>,
         /// The bytes of the encoded changes before each one, and of all. Many watches ask for the sum of a part.
         bytes_before: Vec<usize>,
@@ -126,30 +129,17 @@ impl Window {
         let mut changes = changes.into_iter().map(Arc::new).peekable();
         while let Some(first) = changes.next() {
             self.present = first.revision;
-            let mut together = vec![first];
+            let mut others = Vec::new();
             while let Some(next) = changes.next_if(|next| next.revision == self.present) {
-                together.push(next);
+                others.push(next);
             }
-            // Stable: whatever comes from the log, the last change of a key must stay the last.
-            together.sort_by(|one, other| one.key.cmp(&other.key));
-            self.push(together);
+            self.push(RevisionChanges::new(first, others));
         }
     }
 
-    fn push(&mut self, together: Vec<Arc<Change>>) {
-        let size_bytes = together.iter().map(|change| change.memory_bytes()).sum();
+    fn push(&mut self, kept: RevisionChanges) {
+        let size_bytes = kept.all().iter().map(|change| change.memory_bytes()).sum();
         self.size_bytes += size_bytes;
-        let mut encoded_bytes = 0;
-        let mut bytes_before = Vec::new();
-        // Nobody asks for the size of a single one, as most are.
-        if together.len() > 1 {
-            bytes_before.push(0);
-            bytes_before.extend(together.iter().map(|change| {
-                encoded_bytes += change.encoded_bytes();
-                encoded_bytes
-            }));
-        }
-        let kept = RevisionChanges::All { changes: together, bytes_before };
         self.revisions.push_back(Changes { revision: self.present, size_bytes, kept });
         if size_bytes > self.max_bytes / LARGE_SHARE {
             self.large.push_back(self.present);
@@ -194,7 +184,11 @@ impl Window {
     pub(crate) fn within<'a>(&self, changes: &'a Changes, range: &KeyRange) -> Option<&'a [Arc<Change>]> {
         let is_before_end = |key: &Bytes| range.end.as_ref().is_none_or(|end| key < end);
         match &changes.kept {
-            RevisionChanges::All { changes, bytes_before } => {
+            RevisionChanges::One(change) => {
+                let is_within = change.key >= range.start && is_before_end(&change.key);
+                Some(if is_within { slice::from_ref(change) } else { &[] })
+            }
+            RevisionChanges::Several { changes, bytes_before } => {
                 let first = changes.partition_point(|change| change.key < range.start);
                 let end = first + changes[first..].partition_point(|change| is_before_end(&change.key));
                 let max_bytes = MAX_TOGETHER_BYTES.min(self.max_bytes / 8);
@@ -209,11 +203,36 @@ impl Window {
     }
 }
 
+impl RevisionChanges {
+    fn new(first: Arc<Change>, mut changes: Vec<Arc<Change>>) -> Self {
+        if changes.is_empty() {
+            return Self::One(first);
+        }
+        changes.insert(0, first);
+        // Stable: whatever comes from the log, the last change of a key must stay the last.
+        changes.sort_by(|one, other| one.key.cmp(&other.key));
+        let sums = changes.iter().scan(0, |sum, change| {
+            *sum += change.encoded_bytes();
+            Some(*sum)
+        });
+        Self::Several { bytes_before: [0].into_iter().chain(sums).collect(), changes }
+    }
+
+    /// The changes; none if only their spans are left.
+    fn all(&self) -> &[Arc<Change>] {
+        match self {
+            Self::One(change) => slice::from_ref(change),
+            Self::Several { changes, .. } => changes,
+            Self::Spans(_) => &[],
+        }
+    }
+}
+
 impl Changes {
     /// Keeps only where something has changed, in about `max_bytes`: what is left is not large any more.
     fn lose_contents(&mut self, max_bytes: usize) {
-        let RevisionChanges::All { changes, .. } = &self.kept else { return };
-        let longest = changes.iter().map(|change| change.key.len()).max().unwrap_or_default();
+        let changes = self.kept.all();
+        let Some(longest) = changes.iter().map(|change| change.key.len()).max() else { return };
         let max_spans = (max_bytes / (size_of::<(Bytes, Bytes)>() + 2 * longest)).clamp(2, MAX_SPANS);
         // Neighbours are told apart where their keys have the least in common.
         let in_common = |place: usize| {

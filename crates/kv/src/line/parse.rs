@@ -12,8 +12,8 @@ use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::effect::VersionedValue;
 use crate::json::{Text, needs_escape};
+use crate::key::Key;
 use crate::lease::{Label, Lease};
-use crate::ordered_map::Key;
 
 /// Why a block of lines is not a part of a store.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -288,7 +288,7 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
 
 fn key_of(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
     let key = bytes_of(field, text, base64)?;
-    if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(key)) }
+    if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(&key[..])) }
 }
 
 fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {

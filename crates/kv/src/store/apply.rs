@@ -33,6 +33,33 @@ pub struct ApplyError {
     pub source: CommandError,
 }
 
+impl StoredValue {
+    /// What a key holds after a Set at the revision `next`. Without a value, it keeps its own.
+    fn after(
+        before: Option<&Self>,
+        key: &[u8],
+        value: Option<&Bytes>,
+        lease: Attachment,
+        next: Revision,
+    ) -> Self {
+        let prev = before.map(Self::versioned);
+        let (create_revision, version) =
+            prev.map_or((next, 1), |prev| (prev.create_revision, prev.version + 1));
+        let lease = match lease {
+            Attachment::None => LeaseId::NONE,
+            Attachment::Kept => prev.map_or(LeaseId::NONE, |prev| prev.lease),
+            Attachment::To(lease) => lease,
+        };
+        let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
+        match (value, before) {
+            // The command was just decoded, so its value is no slice of a larger buffer.
+            (Some(value), _) => Self::new(key, versioned(value.clone())),
+            (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
+            (None, None) => Self::new(key, versioned(Bytes::new())),
+        }
+    }
+}
+
 impl Store {
     /// Applies an entry that holds a command, as [`Command::encode`] wrote it.
     ///
@@ -304,30 +331,19 @@ impl Store {
         next: Revision,
     ) -> Option<VersionedValue> {
         self.revision = next;
-        let before = self.map.get(key);
-        let prev = before.map(|stored| &stored.versioned);
-        let (create_revision, version) =
-            prev.map_or((next, 1), |prev| (prev.create_revision, prev.version + 1));
-        let was_attached_to = prev.map_or(LeaseId::NONE, |prev| prev.lease);
-        let lease = match lease {
-            Attachment::None => LeaseId::NONE,
-            Attachment::Kept => was_attached_to,
-            Attachment::To(lease) => lease,
-        };
-        let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
-        let stored = match (value, before) {
-            // The command was just decoded, so its value is no slice of a larger buffer.
-            (Some(value), _) => StoredValue::new(key, versioned(value.clone())),
-            (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
-            (None, None) => StoredValue::new(key, versioned(Bytes::new())),
-        };
-        let versioned = stored.versioned.clone();
+        let mut versioned = None;
+        let prev = self.map.update(key, |before| {
+            let stored = StoredValue::after(before.map(Arc::as_ref), key, value, lease, next);
+            self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
+            self.size_bytes += stored.line_bytes;
+            versioned = Some(stored.versioned.clone());
+            Arc::new(stored)
+        });
+        let versioned = versioned.expect("the map makes the value");
+        let prev = prev.map(|prev| self.retire(prev));
         // The hash of a long value takes as long as many small keys.
         self.touched_keys += versioned.value.len() / HASHED_BYTES;
-        self.leases.move_key(key, was_attached_to, lease);
-        self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
-        self.size_bytes += stored.line_bytes;
-        let prev = self.map.insert(key, Arc::new(stored)).map(|prev| self.retire(prev));
+        self.leases.move_key(key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
         if prev.is_none() {
             self.deletions.revive(key);
         }

@@ -31,9 +31,10 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::{Pair, Store, StoredValue};
 use crate::guard::Guard;
+use crate::key::Key;
 use crate::line::parse::{LineError, parse_line};
 use crate::line::{BorrowedLine, Line, OwnedLine, Place};
-use crate::ordered_map::{Key, OrderedMap};
+use crate::ordered_map::OrderedMap;
 use crate::requests::MAX_REQUESTS;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
@@ -60,12 +61,12 @@ impl StoreLines {
         for line in self.rest() {
             line.append_to(out);
             count += 1;
-            last = Some(line.place().owned());
+            last = Some(line.place());
             if out.len() >= full {
                 break;
             }
         }
-        self.last = last.or(self.last.take());
+        self.last = last.map(|last| last.owned()).or(self.last.take());
         count
     }
 

@@ -1,0 +1,90 @@
+//! A key as the nodes of a map hold it.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+/// The longest key that needs no allocation.
+///
+/// 30: with its length and the tag, a key takes half a cache line.
+const INLINE_BYTES: usize = 30;
+
+/// The bytes of a key. A clone never allocates.
+///
+/// A search compares some forty keys, and in a large map each one behind a pointer is a cache miss. So a short key is in the
+/// node itself.
+#[derive(Clone)]
+pub struct Key(Storage);
+
+#[derive(Clone)]
+enum Storage {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES] },
+    Shared(Arc<[u8]>),
+}
+
+impl From<&[u8]> for Key {
+    fn from(key: &[u8]) -> Self {
+        let mut bytes = [0; INLINE_BYTES];
+        let Some(start) = bytes.get_mut(..key.len()) else { return Self(Storage::Shared(key.into())) };
+        start.copy_from_slice(key);
+        Self(Storage::Inline { len: key.len() as u8, bytes })
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            Storage::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Storage::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for Key {}
+
+impl PartialOrd for Key {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Key {
+    fn cmp(&self, other: &Self) -> Ordering {
+        (**self).cmp(other)
+    }
+}
+
+impl fmt::Debug for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "\"{}\"", self.escape_ascii())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_has_its_bytes_and_their_order_wherever_it_is_held() {
+        let lengths = [0, 1, INLINE_BYTES - 1, INLINE_BYTES, INLINE_BYTES + 1, 256];
+        let all: Vec<Vec<u8>> =
+            [0, 7, 255].iter().flat_map(|byte| lengths.map(|len| vec![*byte; len])).collect();
+        for one in &all {
+            assert_eq!(*Key::from(&one[..]), one[..]);
+            for other in &all {
+                assert_eq!(Key::from(&one[..]).cmp(&Key::from(&other[..])), one.cmp(other));
+            }
+        }
+        assert_eq!(size_of::<Key>(), 32);
+    }
+}
