@@ -227,41 +227,73 @@ impl NodeHandle {
     /// # Errors
     /// See [`RequestError`]. Without a free permit, [`RequestError::Overloaded`] is returned at once. Only requests of the
     /// same connection wait for each other.
-    pub async fn request(
+    pub fn request(
         &self,
         request: ClientRequest,
         timeout: Option<Duration>,
-    ) -> Result<ClientResponse, RequestError> {
-        let (asked_at, patience_ms) = (Instant::now(), self.timeout_ms(timeout));
-        let _place = budget::for_work(asked_at + Duration::from_millis(patience_ms)).await?;
-        let tenant = caller::tenant(self.feed.guard().as_deref());
-        let permit = self.permit(tenant, request.size_bytes())?;
-        let is_write = matches!(request, ClientRequest::Write(_));
-        let (respond, response) = oneshot::channel();
-        let sent_at = Instant::now();
-        let waited_ms = u64::try_from((sent_at - asked_at).as_millis()).unwrap_or(u64::MAX);
-        let timeout_ms = patience_ms.saturating_sub(waited_ms);
-        let (respond, trace) = (Responder(respond), Trace::current());
-        let pending = PendingRequest { request, timeout_ms, respond, permit, sent_at, trace: trace.clone() };
-        self.send(ClientMessage::Request(pending))?;
-        match response.await {
-            Ok(Answer { result, sent_at: answered_at, batch }) => {
-                let now = Instant::now();
-                let waited = now.saturating_duration_since(answered_at);
-                self.metrics.took(Stage::Answer, waited);
-                self.metrics.tell_if_slow(now - sent_at, is_write, waited, batch.as_ref());
-                if let Some(trace) = trace {
-                    if let Some(batch) = batch {
-                        batch.add_to(&trace, sent_at, answered_at);
-                    }
-                    trace.add("answer", answered_at, now, None);
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        let (patience_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
+        // An `async fn` would hold the request twice: see `docs/decisions/write-path.md`.
+        async move {
+            let asked_at = Instant::now();
+            let _place = budget::for_work(asked_at + Duration::from_millis(patience_ms)).await?;
+            let (sent_at, trace) = (Instant::now(), Trace::current());
+            let waited_ms = u64::try_from((sent_at - asked_at).as_millis()).unwrap_or(u64::MAX);
+            let response =
+                self.submit(request, patience_ms.saturating_sub(waited_ms), sent_at, trace.clone())?;
+            match response.await {
+                Ok(answer) => self.measured(answer, sent_at, is_write, trace),
+                // The actor answers every request before it ends, so only a panic can drop one.
+                Err(_) if is_write => {
+                    Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() })
                 }
-                result
+                Err(_) => Err(RequestError::ShuttingDown),
             }
-            // The actor answers every request before it ends, so only a panic can drop one.
-            Err(_) if is_write => Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() }),
-            Err(_) => Err(RequestError::ShuttingDown),
         }
+    }
+
+    /// Puts a request into the mailbox.
+    fn submit(
+        &self,
+        request: ClientRequest,
+        timeout_ms: u64,
+        sent_at: Instant,
+        trace: Option<Trace>,
+    ) -> Result<oneshot::Receiver<Answer>, RequestError> {
+        let permit = self.permit(caller::tenant(self.feed.guard().as_deref()), request.size_bytes())?;
+        let (respond, response) = oneshot::channel();
+        let respond = Responder(respond);
+        self.send(ClientMessage::Request(PendingRequest {
+            request,
+            timeout_ms,
+            respond,
+            permit,
+            sent_at,
+            trace,
+        }))?;
+        Ok(response)
+    }
+
+    /// Notes how long an answer took, and returns its result.
+    fn measured(
+        &self,
+        answer: Answer,
+        sent_at: Instant,
+        is_write: bool,
+        trace: Option<Trace>,
+    ) -> Result<ClientResponse, RequestError> {
+        let Answer { result, sent_at: answered_at, batch } = answer;
+        let now = Instant::now();
+        let waited = now.saturating_duration_since(answered_at);
+        self.metrics.took(Stage::Answer, waited);
+        self.metrics.tell_if_slow(now - sent_at, is_write, waited, batch.as_ref());
+        if let Some(trace) = trace {
+            if let Some(batch) = batch {
+                batch.add_to(&trace, sent_at, answered_at);
+            }
+            trace.add("answer", answered_at, now, None);
+        }
+        result
     }
 
     /// Submits a forwarded request of this tenant. The response goes to `responses`, which must have capacity for it.

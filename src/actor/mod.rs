@@ -19,6 +19,7 @@ pub mod snapshot_files;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod tokens;
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -42,6 +43,7 @@ use lograft_types::{Identity, LogIndex, NodeId};
 use outlets::Outlets;
 use peers::{PEER_LANE, PendingCall};
 use timeline::Timeline;
+use tokens::Tokens;
 
 pub(crate) use handle::{ClientMessage, PendingForward, PendingRequest, Responder};
 pub use handle::{ForwardResult, NodeHandle};
@@ -120,9 +122,8 @@ pub struct Actor {
     outlets: Outlets,
     /// Shared with the links.
     leads: watch::Sender<bool>,
-    requests: BTreeMap<ClientToken, OpenRequest>,
-    forwards: BTreeMap<ForwardToken, OpenForward>,
-    next_token: u64,
+    requests: Tokens<OpenRequest>,
+    forwards: Tokens<OpenForward>,
     streams: BTreeMap<ReplyTo, AppendStream>,
     calls: BTreeMap<ReplyTo, PendingCall>,
     status_requests: Vec<StatusRequest>,
@@ -221,9 +222,8 @@ impl Actor {
             feed,
             outlets,
             leads: peer_handle.leads().clone(),
-            requests: BTreeMap::new(),
-            forwards: BTreeMap::new(),
-            next_token: 0,
+            requests: Tokens::default(),
+            forwards: Tokens::default(),
             streams: BTreeMap::new(),
             calls: BTreeMap::new(),
             status_requests: Vec::new(),
@@ -369,25 +369,24 @@ impl Actor {
         while let Ok(event) = self.chores.try_recv() {
             turn.events.push(event);
         }
-        let before_clients = take(&mut turn.events);
+        let before_clients = turn.events.len();
+        turn.events.reserve(self.clients.len() + 1);
         // Bounded by the permits, which are released with the responses, after this turn at the earliest.
         while let Ok(message) = self.clients.try_recv() {
             self.on_client(message, turn);
         }
-        let from_clients = std::mem::replace(&mut turn.events, before_clients);
         // After the peers' messages: the node must see the leader's heartbeats before it counts the time without them.
         // Before the clients' requests: their time begins now. It is measured last, so that no holder of a lease has sent
         // its keep-alive later than the node believes.
         let ticks = clock.passed();
         if ticks > 0 {
-            turn.events.push(Event::Ticks(ticks));
+            turn.events.insert(before_clients, Event::Ticks(ticks));
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;
                 self.measure_space();
             }
         }
-        turn.events.extend(from_clients);
     }
 
     fn take_report(&mut self, turn: &mut Turn) {
@@ -404,14 +403,14 @@ impl Actor {
                 sent_at,
                 trace,
             }) => {
-                let token = ClientToken(self.next_token());
-                self.requests.insert(token, OpenRequest { respond, permit, turn: self.turn, trace });
+                let open = OpenRequest { respond, permit, turn: self.turn, trace };
+                let token = ClientToken(self.requests.insert(open));
                 turn.sent_at.push(sent_at);
                 turn.events.push(Event::Client { token, request, timeout_ms });
             }
             ClientMessage::Forward(PendingForward { request, timeout_ms, respond, permit }) => {
-                let token = ForwardToken(self.next_token());
-                self.forwards.insert(token, OpenForward { respond, _permit: permit, turn: self.turn });
+                let open = OpenForward { respond, _permit: permit, turn: self.turn };
+                let token = ForwardToken(self.forwards.insert(open));
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
@@ -419,11 +418,6 @@ impl Actor {
                 turn.events.push(Event::FileDamaged { id, reason });
             }
         }
-    }
-
-    fn next_token(&mut self) -> u64 {
-        self.next_token += 1;
-        self.next_token
     }
 
     fn on_peer(&mut self, input: PeerEvent, turn: &mut Turn) {
@@ -512,19 +506,19 @@ impl Actor {
             take(&mut effects.changes),
         );
         for (token, result) in take(&mut effects.client_responses) {
-            let request = self.requests.remove(&token).expect("the node answers each token once");
+            let request = self.requests.remove(token.0).expect("the node answers each token once");
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.of(request.turn).cloned() } else { None };
             // Its request is executed even if the caller is gone.
             request.respond.send_with(result, now, batch);
         }
         for (token, result) in take(&mut effects.forward_responses) {
-            let request = self.forwards.remove(&token).expect("the node answers each token once");
+            let request = self.forwards.remove(token.0).expect("the node answers each token once");
             request.respond.send(result, self.timeline.of(request.turn));
         }
         for mut forward in take(&mut effects.forwards) {
             let id = forward.id;
-            let client = forward.client.and_then(|token| self.requests.get(&token));
+            let client = forward.client.and_then(|token| self.requests.get(token.0));
             forward.traceparent = client.and_then(|client| client.trace.as_ref()).map(Trace::traceparent);
             forward.tenant = client.map_or(0, |client| client.permit.tenant().get());
             if self.outlets.push_forward(forward).is_err() {

@@ -107,7 +107,9 @@ impl Outbox {
                 queue.timeout_now = Some(request);
                 &self.urgent
             }
-            PeerMessage::Heartbeat(heartbeat) => {
+            PeerMessage::Heartbeat(mut heartbeat) => {
+                // The leader may wait for the response to the one that this replaces.
+                heartbeat.is_notice &= queue.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
                 queue.heartbeat = Some(heartbeat);
                 &self.urgent
             }

@@ -5,6 +5,8 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
 use lograft_kv::{Access, Effect, Store};
 use lograft_node::{ClientRequest, ClientResponse, RequestError, ResponseBody};
 use lograft_types::LeaseId;
@@ -38,23 +40,29 @@ impl Api {
     ///
     /// # Errors
     /// Any of [`lograft_node::RequestError`], or the audit log cannot be written.
-    pub(crate) async fn audited(
+    pub(crate) fn audited(
         &self,
         request: ClientRequest,
         timeout: Option<Duration>,
         change: impl Fn(Option<&Effect>) -> Option<Act>,
-    ) -> Result<ClientResponse, ApiError> {
-        self.announce(|| change(None))?;
-        let mut unanswered = self.audit.as_deref().and_then(|audit| {
-            let change = change(None)?.by(|| self.acting(None));
-            Some(PendingAct { audit, from: budget::from(), change: Some(change) })
-        });
-        let answer = self.handle.request(request, timeout).await;
-        if let Some(unanswered) = &mut unanswered {
-            unanswered.change = None;
+    ) -> impl Future<Output = Result<ClientResponse, ApiError>> {
+        let requested = self.handle.request(request, timeout);
+        if self.audit.is_none() {
+            return Either::Left(requested.err_into());
         }
-        self.note(&answer, change);
-        Ok(answer?)
+        Either::Right(Box::pin(async move {
+            self.announce(|| change(None))?;
+            let mut unanswered = self.audit.as_deref().and_then(|audit| {
+                let change = change(None)?.by(|| self.acting(None));
+                Some(PendingAct { audit, from: budget::from(), change: Some(change) })
+            });
+            let answer = requested.await;
+            if let Some(unanswered) = &mut unanswered {
+                unanswered.change = None;
+            }
+            self.note(&answer, change);
+            Ok(answer?)
+        }))
     }
 
     /// Notes a change that was made, or may have been, if changes are noted. `change`: what it was, by its effect.

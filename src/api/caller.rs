@@ -1,11 +1,12 @@
 //! Who sends a request, and whether they may.
 //!
 //! A caller is named by the certificate of the connection or by a token in the header `authorization`. The port knows both
-//! before the request is served ([`Caller::scope`]). Whether that is a user, and what they may do, is decided by the rights
+//! before the request is served ([`Caller::scope_of`]). Whether that is a user, and what they may do, is decided by the rights
 //! of the state from which the response was made, or to which a write is applied.
 //!
 //! A request without a name costs one confirmed read after a start, and nothing later, while rights are not checked.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
@@ -29,8 +30,8 @@ use crate::tls::{Certificate, today};
 use lograft_client::token;
 
 tokio::task_local! {
-    /// Who has sent the request that is being served; not set: nobody was named.
-    static CALLER: Caller;
+    /// Who has sent the request that is being served, if somebody was named.
+    static CALLER: Option<Caller>;
 }
 
 /// What names the sender of a request.
@@ -67,13 +68,19 @@ impl Caller {
     }
 
     /// Runs `serve` with this as the caller.
+    #[cfg(test)]
     pub(crate) fn scope<F: Future>(self, serve: F) -> impl Future<Output = F::Output> {
-        CALLER.scope(self, serve)
+        Self::scope_of(Some(self), serve)
+    }
+
+    /// Runs `serve` with this as the caller, if somebody was named.
+    pub(crate) fn scope_of<F: Future>(caller: Option<Self>, serve: F) -> impl Future<Output = F::Output> {
+        CALLER.scope(caller, serve)
     }
 
     /// Who has sent the request that is being served.
     pub(crate) fn current() -> Option<Self> {
-        CALLER.try_with(Self::clone).ok()
+        CALLER.try_with(Option::clone).ok()?
     }
 
     /// The user, if these rights know one.
@@ -205,13 +212,13 @@ impl Api {
     ///
     /// # Errors
     /// UNAUTHENTICATED or PERMISSION_DENIED.
-    pub(super) fn may_read<'a>(
+    pub(super) fn may_read(
         &self,
         guard: Option<&Access>,
-        ranges: impl IntoIterator<Item = &'a KeyRange>,
+        ranges: impl IntoIterator<Item = impl Borrow<KeyRange>>,
     ) -> Result<(), ApiError> {
         self.permit(guard, |access, user| {
-            ranges.into_iter().find_map(|range| access.lacks(user, Right::Read(range.clone())))
+            ranges.into_iter().find_map(|range| access.lacks(user, Right::Read(range.borrow().clone())))
         })
     }
 
@@ -385,7 +392,7 @@ impl Api {
     pub(super) async fn settle_rights(&self) {
         let by = *self.settles_by.get_or_init(|| Instant::now() + SETTLES_WITHIN);
         while !self.knows_rights.load(Ordering::Relaxed) && Instant::now() < by {
-            if self.is_current().await {
+            if Box::pin(self.is_current()).await {
                 self.knows_rights.store(true, Ordering::Relaxed);
             } else {
                 sleep(PAUSE).await;
@@ -405,7 +412,8 @@ impl Api {
         let ClientRequest::Write(mut command) = request else { return Err(ApiError::misfit()) };
         let mut is_again = false;
         loop {
-            let sent = self.signed(command, timeout).await?;
+            let is_open = self.knows_rights.load(Ordering::Relaxed) && self.handle.feed().guard().is_none();
+            let sent = if is_open { command } else { Box::pin(self.signed(command, timeout)).await? };
             let request = ClientRequest::Write(sent.clone());
             // A leader sends a long response to its follower whether the client waits for it or not.
             let room = budget::lend_room().map(|room| Work::new(room, self.handle.clone()));

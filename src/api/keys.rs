@@ -41,7 +41,7 @@ impl Api {
         let request = get_request(get, self.limits())?;
         let key = read_key(&request);
         let answer = self.handle.request(request, timeout).instrument(span).await?;
-        self.may_read(answer.guard.as_deref(), &key.map(|key| KeyRange::only(&key)))?;
+        self.may_read(answer.guard.as_deref(), key.iter().map(KeyRange::only))?;
         self.room_for(answer.body.size_bytes(), until).await?;
         get_response(answer)
     }
@@ -50,19 +50,21 @@ impl Api {
     ///
     /// # Errors
     /// A broken limit, a condition that does not hold, or any of [`lograft_node::RequestError`].
-    pub async fn set(
+    pub fn set(
         &self,
         set: v1::SetRequest,
         timeout: Option<Duration>,
-    ) -> Result<v1::SetResponse, ApiError> {
+    ) -> impl Future<Output = Result<v1::SetResponse, ApiError>> {
         let span = span("Set", set.key.len() + set.key_bytes.len());
         let (asked, prev_kv) = (set.if_mod_revision, set.prev_kv);
-        let request = set_request(set, self.limits())?;
-        if prev_kv {
-            self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+        let request = set_request(set, self.limits());
+        async move {
+            if prev_kv && request.is_ok() {
+                self.room_for(self.limits().max_value_bytes, self.deadline(timeout)).await?;
+            }
+            let written = self.write(request?, timeout).instrument(span);
+            set_response(written.await?, asked)
         }
-        let answer = self.write(request, timeout).instrument(span).await?;
-        set_response(answer, asked)
     }
 
     /// Removes a key.
@@ -105,7 +107,7 @@ impl Api {
         let request = if selection.is_search() {
             ClientRequest::View { consistency }
         } else {
-            ClientRequest::List { selection: selection.clone(), consistency }
+            ClientRequest::List { selection: Box::new(selection.clone()), consistency }
         };
         let answer = self.handle.request(request, timeout).instrument(span).await?;
         self.may_read(answer.guard.as_deref(), [&selection.range])?;

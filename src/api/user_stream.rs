@@ -59,10 +59,7 @@ impl<T: Send + 'static, E: From<ApiError> + Send + 'static> UserStream<T, E> {
                 state.waker.wake_by_ref();
             }
         };
-        let guard = match caller {
-            Some(caller) => spawn(caller.scope(end)),
-            None => spawn(end),
-        };
+        let guard = spawn(Caller::scope_of(caller, end));
         Self { state, guard: guard.abort_handle() }
     }
 }

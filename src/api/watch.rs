@@ -225,10 +225,7 @@ impl Watch {
         // What it takes counts for the client, as for any other request.
         let (caller, ticket) = (self.caller.clone(), self.ticket.ticket());
         let next = budget::within(ticket, self.next_message());
-        match caller {
-            Some(caller) => caller.scope(next).await,
-            None => next.await,
-        }
+        Caller::scope_of(caller, next).await
     }
 
     async fn next_message(&mut self) -> Result<WatchMessage, ApiError> {

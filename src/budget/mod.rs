@@ -482,7 +482,7 @@ pub(crate) async fn for_response(
     until: Instant,
 ) -> Result<(), RequestError> {
     match TICKET.try_with(Arc::clone) {
-        Ok(ticket) if bytes > SMALL_BYTES => ticket.take_room(tenant(), bytes, until).await,
+        Ok(ticket) if bytes > SMALL_BYTES => Box::pin(ticket.take_room(tenant(), bytes, until)).await,
         _ => Ok(()),
     }
 }
@@ -570,8 +570,14 @@ impl StreamTicket {
 /// # Errors
 /// [`RequestError::Overloaded`] if there is no place by `until`.
 pub(crate) async fn for_work(until: Instant) -> Result<Option<OwnedSemaphorePermit>, RequestError> {
-    let Ok(ticket) = TICKET.try_with(Arc::clone) else { return Ok(None) };
-    let place = timeout_at(until, Arc::clone(&ticket.connection.working).acquire_owned()).await;
+    let Ok(places) = TICKET.try_with(|ticket| Arc::clone(&ticket.connection.working)) else {
+        return Ok(None);
+    };
+    // This overtakes nobody: a place that comes back goes to whoever waits.
+    if let Ok(place) = Arc::clone(&places).try_acquire_owned() {
+        return Ok(Some(place));
+    }
+    let place = Box::pin(timeout_at(until, places.acquire_owned())).await;
     let place = place.map_err(|_| RequestError::Overloaded {
         what: "this connection's share of requests",
         limit: WORKING,

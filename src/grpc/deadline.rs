@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, HeaderName};
 use tonic::metadata::MetadataMap;
 
 /// How long before its deadline a request is answered at most.
@@ -19,7 +19,7 @@ pub(super) fn of(metadata: &MetadataMap) -> Option<Duration> {
 
 /// The same from the headers of a call.
 pub(super) fn of_headers(headers: &HeaderMap) -> Option<Duration> {
-    let timeout = parse(headers.get("grpc-timeout")?.to_str().ok()?)?;
+    let timeout = parse(headers.get(const { HeaderName::from_static("grpc-timeout") })?.to_str().ok()?)?;
     Some(timeout.saturating_sub((timeout / 5).min(MAX_MARGIN)))
 }
 

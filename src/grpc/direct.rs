@@ -4,19 +4,18 @@
 //! way: one message, not compressed, that can be decoded. Everything else is handed to the routes with what was read of it, so
 //! that there is one place that says what is wrong with a call.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderMap, HeaderValue, Request, Response, Version};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, Response, Version};
 use axum::{BoxError, Router};
 use bytes::{BufMut, Bytes};
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{Either, FutureExt};
 use http_body::{Body, Frame};
 use prost::Message;
 use tonic::Status;
@@ -25,14 +24,44 @@ use tonic::metadata::GRPC_CONTENT_TYPE;
 
 use super::deadline;
 use crate::api::{Api, ApiError};
+use crate::port::framing::{PREFIX_BYTES, split_prefix};
 
-/// A flag for compression, and the length of the message in big-endian order.
-const PREFIX_BYTES: usize = 5;
+/// What serves a request.
+pub(crate) trait Served:
+    Future<Output = Result<Response<axum::body::Body>, Infallible>> + Send + 'static
+{
+}
 
-/// What serves a call.
-pub(crate) type Served = BoxFuture<'static, Result<Response<axum::body::Body>, Infallible>>;
+impl<F: Future<Output = Result<Response<axum::body::Body>, Infallible>> + Send + 'static> Served for F {}
 
-/// The calls that go this way. See the [module](self).
+/// The body of a request.
+pub(crate) trait RequestBody: Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static {}
+
+impl<B: Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static> RequestBody for B {}
+
+/// The methods that go this way.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum DirectMethod {
+    Get,
+    Set,
+}
+
+impl DirectMethod {
+    /// `None`: the head of the request shows that it is for the routes.
+    pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
+        let method = match request.uri().path() {
+            "/lograft.v1.Kv/Get" => Self::Get,
+            "/lograft.v1.Kv/Set" => Self::Set,
+            _ => return None,
+        };
+        let is_plain = request.version() == Version::HTTP_2
+            && request.headers().get(CONTENT_TYPE) == Some(&GRPC_CONTENT_TYPE)
+            && !request.headers().contains_key(const { HeaderName::from_static("grpc-encoding") });
+        is_plain.then_some(method)
+    }
+}
+
+/// Serves the calls that go this way. See the [module](self).
 #[derive(Debug)]
 pub(crate) struct DirectCalls {
     api: Api,
@@ -45,76 +74,34 @@ impl DirectCalls {
         Self { api, routes }
     }
 
-    /// Serves any request.
-    pub(crate) fn serve<B>(self: &Arc<Self>, request: Request<B>) -> Served
-    where
-        B: Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
-    {
-        let headers = request.headers();
-        let is_plain = request.version() == Version::HTTP_2
-            && headers.get(CONTENT_TYPE) == Some(&GRPC_CONTENT_TYPE)
-            && !headers.contains_key("grpc-encoding");
-        let this = Arc::clone(self);
-        match request.uri().path() {
-            "/lograft.v1.Kv/Get" if is_plain => Box::pin(async move {
-                let (get, timeout) = match this.read(request).await {
-                    Ok(call) => call,
-                    Err(served) => return served.await,
-                };
-                Ok(respond(this.api.get(get, timeout).await))
-            }),
-            "/lograft.v1.Kv/Set" if is_plain => Box::pin(async move {
-                let (set, timeout) = match this.read(request).await {
-                    Ok(call) => call,
-                    Err(served) => return served.await,
-                };
-                Ok(respond(this.api.set(set, timeout).await))
-            }),
-            _ => self.routes.clone().call(request).boxed(),
-        }
+    /// Serves a call of [`DirectMethod::Get`].
+    pub(crate) fn get(self: Arc<Self>, request: Request<impl RequestBody>) -> impl Served {
+        self.serve(request, |this, get, timeout| async move { Ok(respond(this.api.get(get, timeout).await)) })
     }
 
-    /// Returns the message of a call, and how long the call may take.
-    ///
-    /// # Errors
-    /// The call is not in order, and the routes serve it.
-    async fn read<M, B>(&self, mut request: Request<B>) -> Result<(M, Option<Duration>), Served>
-    where
-        M: Message + Default,
-        B: Body<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
-    {
-        let first = next_frame(request.body_mut()).await;
-        let data = first.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+    /// Serves a call of [`DirectMethod::Set`].
+    pub(crate) fn set(self: Arc<Self>, request: Request<impl RequestBody>) -> impl Served {
+        self.serve(request, |this, set, timeout| async move { Ok(respond(this.api.set(set, timeout).await)) })
+    }
+
+    /// The request and `call` use the same memory, one after the other: see `docs/decisions/write-path.md`.
+    fn serve<M: Message + Default + 'static, F: Served>(
+        self: Arc<Self>,
+        request: Request<impl RequestBody>,
+        call: fn(Arc<Self>, M, Option<Duration>) -> F,
+    ) -> impl Served {
         let max_bytes = self.api.limits().max_request_bytes;
-        let (mut second, mut has_ended) = (None, first.is_none());
-        if let Some(message) = data.and_then(|data| only_message(data, max_bytes)) {
-            second = next_frame(request.body_mut()).await;
-            has_ended = second.is_none();
-            // From a slice: a part of the connection's buffer would keep all of it.
-            if has_ended && let Ok(message) = M::decode(message) {
-                return Ok((message, deadline::of_headers(request.headers())));
-            }
-        }
-        let read = first.into_iter().chain(second).collect();
-        let request = request.map(|rest| ReplayedBody { read, rest: (!has_ended).then_some(rest) });
-        Err(self.routes.clone().call(request).boxed())
+        let mut request = Some(request.map(ReplayedBody::new));
+        let read = poll_fn(move |context| {
+            let waiting = request.as_mut().expect("it is not polled after its end");
+            let message = ready!(waiting.body_mut().poll_only_message(context, max_bytes));
+            Poll::Ready((message, request.take().expect("it is there")))
+        });
+        read.then(move |(message, request)| match message {
+            Some(message) => Either::Left(call(self, message, deadline::of_headers(request.headers()))),
+            None => Either::Right(self.routes.clone().call(request).boxed()),
+        })
     }
-}
-
-/// The next frame that is not empty.
-async fn next_frame<B: Body<Data = Bytes> + Unpin>(body: &mut B) -> Option<Result<Frame<Bytes>, B::Error>> {
-    loop {
-        match poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
-            Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
-            frame => return frame,
-        }
-    }
-}
-
-/// The message in these bytes, if they are exactly one that is not compressed and not too long.
-fn only_message(data: &[u8], max_bytes: usize) -> Option<&[u8]> {
-    let (&[0, length @ ..], message) = data.split_first_chunk::<PREFIX_BYTES>()? else { return None };
-    (message.len() == u32::from_be_bytes(length) as usize && message.len() <= max_bytes).then_some(message)
 }
 
 fn respond(result: Result<impl Message, ApiError>) -> Response<axum::body::Body> {
@@ -165,14 +152,50 @@ impl Body for ResponseBody {
     }
 }
 
-/// A body of which something was read already.
+/// A body that gives again what was read of it.
 struct ReplayedBody<B> {
-    read: VecDeque<Result<Frame<Bytes>, BoxError>>,
+    /// A message that has arrived alone so far.
+    message: Option<Bytes>,
+    /// What has come instead of it, or of the end after it.
+    other: Option<Box<Result<Frame<Bytes>, BoxError>>>,
     /// `None`: it has ended.
     rest: Option<B>,
 }
 
-impl<B: Body<Data = Bytes, Error = BoxError> + Unpin> Body for ReplayedBody<B> {
+impl<B: RequestBody> ReplayedBody<B> {
+    const fn new(body: B) -> Self {
+        Self { message: None, other: None, rest: Some(body) }
+    }
+
+    /// The message, if the body has exactly one that is not compressed, not too long, and can be decoded.
+    fn poll_only_message<M: Message + Default>(
+        &mut self,
+        context: &mut Context<'_>,
+        max_bytes: usize,
+    ) -> Poll<Option<M>> {
+        let is_one_message = |data: &Bytes| {
+            split_prefix(data)
+                .is_some_and(|(length, rest)| data[0] == 0 && length == rest.len() && length <= max_bytes)
+        };
+        while let Some(rest) = &mut self.rest {
+            match ready!(Pin::new(rest).poll_frame(context)) {
+                None => self.rest = None,
+                Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+                Some(Ok(frame)) if self.message.is_none() && frame.data_ref().is_some_and(is_one_message) => {
+                    self.message = frame.into_data().ok();
+                }
+                Some(other) => {
+                    self.other = Some(Box::new(other));
+                    return Poll::Ready(None);
+                }
+            }
+        }
+        // From a slice: a part of the connection's buffer would keep all of it.
+        Poll::Ready(self.message.as_ref().and_then(|message| M::decode(&message[PREFIX_BYTES..]).ok()))
+    }
+}
+
+impl<B: RequestBody> Body for ReplayedBody<B> {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -180,7 +203,8 @@ impl<B: Body<Data = Bytes, Error = BoxError> + Unpin> Body for ReplayedBody<B> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match (self.read.pop_front(), &mut self.rest) {
+        let message = self.message.take().map(|message| Ok(Frame::data(message)));
+        match (message.or_else(|| self.other.take().map(|other| *other)), &mut self.rest) {
             (None, Some(rest)) => Pin::new(rest).poll_frame(context),
             (read, _) => Poll::Ready(read),
         }

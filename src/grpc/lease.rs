@@ -137,10 +137,7 @@ impl KeepAlives {
         spawn(async move {
             let answered = async {
                 let answered = budget::within(ticket, api.keep_alive(request?, None));
-                Ok(match caller {
-                    Some(caller) => caller.scope(answered).await?,
-                    None => answered.await?,
-                })
+                Ok(Caller::scope_of(caller, answered).await?)
             };
             tokio::select! {
                 answer = answered => drop(respond.send(answer)),

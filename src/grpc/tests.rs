@@ -268,8 +268,7 @@ async fn a_call_gets_the_same_response_directly_as_from_the_library() {
             let request = http::Request::post("/lograft.v1.Kv/Get").header("content-type", content_type);
             let request = request.body(tonic::body::Body::new(axum::body::Body::from_stream(parts)));
             std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
-            let (mut head, mut body) = channel.call(request.unwrap()).await.unwrap().into_parts();
-            head.headers.remove("date");
+            let (head, mut body) = channel.call(request.unwrap()).await.unwrap().into_parts();
             let mut said = format!("{} {:?}", head.status, head.headers);
             while let Some(frame) = std::future::poll_fn(|context| {
                 http_body::Body::poll_frame(std::pin::Pin::new(&mut body), context)
@@ -282,6 +281,16 @@ async fn a_call_gets_the_same_response_directly_as_from_the_library() {
         }
         assert_eq!(responses[0], responses[1], "{parts:?}");
     }
+}
+
+#[tokio::test]
+async fn over_http_2_only_a_response_that_is_no_grpc_has_a_date() {
+    let (port, mut kv) = port().await;
+    assert!(!kv.set(set("k", "v")).await.unwrap().metadata().contains_key("date"));
+    let mut channel = port.channel().await;
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+    let response = channel.call(http::Request::get("/livez").body(tonic::body::Body::empty()).unwrap()).await;
+    assert!(httpdate::parse_http_date(response.unwrap().headers()["date"].to_str().unwrap()).is_ok());
 }
 
 #[tokio::test]

@@ -86,10 +86,7 @@ struct Answer {
 async fn send(api: &Api, request: Request<Vec<u8>>) -> Answer {
     let caller = Caller::of(request.headers(), None, true);
     let served = dispatch(api.clone(), request.map(Body::from));
-    let answer = match caller {
-        Some(caller) => caller.scope(served).await,
-        None => served.await,
-    };
+    let answer = Caller::scope_of(caller, served).await;
     let (parts, body) = answer.into_parts();
     let body = if parts.headers.get(CONTENT_TYPE).is_some_and(|kind| kind == EVENT_STREAM) {
         // It has no end.

@@ -249,7 +249,7 @@ fn unheeded(resource: &Resource, method: &Method, headers: &HeaderMap) -> Option
 /// change anything either.
 pub(crate) fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    if let Some(site) = text(HeaderName::from_static("sec-fetch-site")) {
+    if let Some(site) = text(const { HeaderName::from_static("sec-fetch-site") }) {
         return site != "same-origin" && site != "none";
     }
     // Browsers leave that out for a site without TLS.

@@ -277,9 +277,8 @@ impl Metrics {
         self.stages[stage as usize].observe(time.as_secs_f64());
     }
 
-    /// A request was served, or refused with this code.
-    pub(crate) fn served(&self, path: &str, code: &str, time: Duration) {
-        let name = method(path);
+    /// A request for a [`method`] was served, or refused with this code.
+    pub(crate) fn served(&self, name: &'static str, code: &str, time: Duration) {
         let method = &self.methods[name];
         method.seconds.observe(time.as_secs_f64());
         if code == "OK" {
@@ -362,7 +361,7 @@ impl Metrics {
 }
 
 /// The name of the method that a path calls.
-fn method(path: &str) -> &'static str {
+pub(crate) fn method(path: &str) -> &'static str {
     match path.strip_prefix("/lograft.v1.") {
         Some(called) => METHODS.iter().find(|method| **method == called).copied().unwrap_or("other"),
         None if path.starts_with("/grpc.health.") => "health",

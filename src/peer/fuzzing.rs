@@ -7,7 +7,7 @@ use lograft_raft as raft;
 use lograft_types::{ClusterId, EntryMeta, Identity, NodeId, Term};
 use prost::Message;
 
-use super::service::forwarded_request;
+use super::service::forwards::forwarded_request;
 use super::wire::{self, InstallAnswer};
 use crate::api::txn::{MAX_OPERATIONS, txn_request};
 use crate::api::{check, keys};
@@ -223,6 +223,7 @@ fn core(append: &AppendRequest) -> raft::AppendEntries {
         commit: append.commit,
         request_id: append.request_id,
         read_round: append.read_round,
+        is_notice: false,
         clipped: false,
     }
 }

@@ -350,8 +350,10 @@ impl Link {
                 Parcel::Vote(vote) => self.ask_for_vote(client.clone(), vote),
                 Parcel::TimeoutNow(request) => self.hand_over(client.clone(), request),
                 Parcel::Heartbeat(heartbeat) => {
-                    *beat.lock().unwrap_or_else(PoisonError::into_inner) =
-                        (heartbeat.request_id, Instant::now());
+                    if !heartbeat.is_notice {
+                        *beat.lock().unwrap_or_else(PoisonError::into_inner) =
+                            (heartbeat.request_id, Instant::now());
+                    }
                     let message = wire::append_to_wire(self.envelope(), &heartbeat, Vec::new());
                     appends.send(message).await.map_err(|_| Broken::Ended)?;
                 }

@@ -1,18 +1,17 @@
 //! The peer service: requests from other nodes to this one.
 
+mod appends;
+pub(super) mod forwards;
+mod pulses;
+
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use lograft_kv::Command;
-use lograft_node::limits::{LARGEST_COMMAND_BYTES, Limits};
-use lograft_node::{
-    ClientRequest, Envelope, ForwardRequest, Introduction, PeerRequest, PeerResult, Refusal, RequestError,
-    ResponseBody,
-};
+use lograft_node::limits::Limits;
+use lograft_node::{ClientRequest, Envelope, Introduction, Refusal, RequestError, ResponseBody};
 use lograft_raft as raft;
-use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, NodeId};
+use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::Instant;
@@ -24,21 +23,19 @@ use tracing::{debug, info, warn};
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
 use super::proof::{Proof, Registry};
-use super::pulse::{OPEN_PULSES, PulseTimer};
+use super::pulse::OPEN_PULSES;
 use super::receiver::Receiver;
 use super::seal::is_sealed;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{ActorGone, ForwardResult, NodeHandle, PeerHandle};
 use crate::api::{Api, check};
-use crate::budget::tenants::Tenant;
 use crate::observe::rate_limited_log::RecentLines;
 use crate::peer::join::{Caller, Newcomer, Verdict, judge};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
 use crate::tasks::spawn;
-use lograft_client::wording;
 
 /// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -55,8 +52,8 @@ pub struct RaftService {
     api: Option<Api>,
     /// Connects to nodes of another cluster that look for somebody here. One of them is asked at a time.
     dialer: Arc<Mutex<Option<Dialer>>>,
-    /// How long this node may still turn out to be where another cluster has a member.
-    doubted_until: Instant,
+    /// Until when this node may still turn out to be where another cluster has a member.
+    probation_ends: Instant,
     election_timeout: Duration,
     receiver: Receiver,
     /// What it has logged about others lately.
@@ -88,7 +85,7 @@ impl RaftService {
         let receiver = Receiver::new(actor.clone(), files, stopping.clone());
         let dialer = Arc::default();
         let said = Arc::default();
-        let doubted_until = Instant::now();
+        let probation_ends = Instant::now();
         Self {
             actor,
             handle,
@@ -96,7 +93,7 @@ impl RaftService {
             registry: None,
             api: None,
             dialer,
-            doubted_until,
+            probation_ends,
             election_timeout: Duration::ZERO,
             receiver,
             said,
@@ -124,8 +121,8 @@ impl RaftService {
 
     /// The same for a node that founded its cluster, and may for this long turn out to have taken the place of another
     /// one's member.
-    pub(crate) fn doubting(self, dialer: Dialer, lasts: Duration) -> Self {
-        Self { dialer: Arc::new(Mutex::new(Some(dialer))), doubted_until: Instant::now() + lasts, ..self }
+    pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
+        Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
     }
 
     fn limits(&self) -> &Limits {
@@ -185,10 +182,10 @@ impl RaftService {
 
     /// A node of another cluster looks for somebody here. If that is this node, which has another data directory, the node
     /// must not serve.
-    fn doubt(&self, hello: &v1::HandshakeRequest, proof: &Proof) {
+    fn check_displacement(&self, hello: &v1::HandshakeRequest, proof: &Proof) {
         let (Some(caller), theirs) = (Caller::of(hello), ClusterId::new(hello.cluster_id)) else { return };
         // A member that is known at another address may be looked for anywhere.
-        if Instant::now() >= self.doubted_until || hello.is_search || !proof.may_be(&caller.name, theirs) {
+        if Instant::now() >= self.probation_ends || hello.is_search || !proof.may_be(&caller.name, theirs) {
             return;
         }
         let mut dialer = self.dialer.lock().unwrap_or_else(PoisonError::into_inner);
@@ -278,7 +275,7 @@ impl Raft for RaftService {
         let mut proof = Proof::of(&request, &self.actor, self.registry.clone());
         let hello = request.into_inner();
         if hello.cluster_id != self.actor.identity().cluster.get() {
-            self.doubt(&hello, &proof);
+            self.check_displacement(&hello, &proof);
         }
         self.admit(wire::envelope!(hello)).await?;
         let peer = NodeId::new(hello.from);
@@ -407,32 +404,7 @@ impl Raft for RaftService {
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let most = self.limits().max_stream_requests;
-        // One more than there can be requests: for the refusal of an invalid message.
-        let (answers, answered) = mpsc::channel(most + 1);
-        let reply_to = self.actor.stream_opened(answers.clone()).await.map_err(gone)?;
-        let slots = Arc::new(Semaphore::new(most));
-        let receiver = AppendReceiver {
-            actor: self.actor.clone(),
-            proof,
-            reply_to,
-            answers,
-            slots: Arc::clone(&slots),
-            most,
-        };
-        spawn(receiver.run(request.into_inner()));
-
-        let actor = self.actor.clone();
-        let responses = ReceiverStream::new(answered).map(move |answer: PeerResult| {
-            slots.add_permits(1);
-            match answer {
-                Ok((to, raft::Response::AppendEntries(response))) => {
-                    Ok(wire::append_response_to_wire(actor.envelope_to(to), &response))
-                }
-                Ok(_) => Err(Status::internal("an append got the response to something else")),
-                Err(refusal) => Err(refused(&refusal)),
-            }
-        });
-        Ok(Response::new(Box::pin(responses)))
+        Ok(Response::new(appends::open(self.actor.clone(), proof, request.into_inner(), most).await?))
     }
 
     type PulseStream = BoxStream<v1::PulseResponse>;
@@ -443,7 +415,7 @@ impl Raft for RaftService {
     ) -> Result<Response<Self::PulseStream>, Status> {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let (echoes, queue) = mpsc::channel(OPEN_PULSES);
-        spawn(receive_pulses(self.clone(), proof, request.into_inner(), echoes));
+        spawn(pulses::receive(self.clone(), proof, request.into_inner(), echoes));
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
     }
 
@@ -492,7 +464,7 @@ impl Raft for RaftService {
         let slots = Arc::new(Semaphore::new(most));
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let feature_level = wire::level_of(&request);
-        spawn(receive_forwards(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
+        spawn(forwards::receive(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
@@ -514,217 +486,9 @@ impl Raft for RaftService {
     }
 }
 
-/// Reads one stream of appends and hands the requests to the actor.
-struct AppendReceiver {
-    actor: PeerHandle,
-    proof: Proof,
-    reply_to: raft::ReplyTo,
-    answers: mpsc::Sender<PeerResult>,
-    /// One for each request that may be unanswered at a time.
-    slots: Arc<Semaphore>,
-    /// The number of slots.
-    most: usize,
-}
-
-impl AppendReceiver {
-    async fn run(mut self, mut stream: Streaming<v1::AppendEntriesRequest>) {
-        let in_order = self.receive(&mut stream).await;
-        // An actor that has ended has no streams.
-        let _ = self.actor.stream_ended(self.reply_to, in_order).await;
-    }
-
-    /// Reads until the stream ends. Returns whether its sender closed it in order.
-    async fn receive(&mut self, stream: &mut Streaming<v1::AppendEntriesRequest>) -> bool {
-        loop {
-            let message = tokio::select! {
-                message = self.next_message(stream) => message,
-                // The receiver of the responses is gone; no more of them are wanted.
-                () = self.answers.closed() => return false,
-            };
-            match message {
-                Ok(Some(message)) => match self.read(message).await {
-                    Ok((envelope, request)) => {
-                        if self.actor.append(envelope, self.reply_to, request).await.is_err() {
-                            return true;
-                        }
-                    }
-                    Err(refusal) => {
-                        let _ = self.actor.refused().await;
-                        // The channel has a place reserved for this.
-                        let _ = self.answers.try_send(Err(refusal));
-                    }
-                },
-                Ok(None) => return self.answered().await,
-                Err(status) => {
-                    debug!(status = wording::of_status(&status), "a stream of appends broke");
-                    return false;
-                }
-            }
-        }
-    }
-
-    async fn read(&mut self, message: v1::AppendEntriesRequest) -> Result<(Envelope, PeerRequest), Refusal> {
-        let (envelope, request) = wire::append_from_wire(message)?;
-        self.proof.check(envelope.from).await?;
-        Ok((envelope, request))
-    }
-
-    /// Waits for a slot, uses it up, and returns the next message.
-    async fn next_message(
-        &self,
-        stream: &mut Streaming<v1::AppendEntriesRequest>,
-    ) -> Result<Option<v1::AppendEntriesRequest>, Status> {
-        use_slot(&self.slots).await;
-        stream.message().await
-    }
-
-    /// The sender has closed its side but still expects its responses. Returns whether all were delivered.
-    async fn answered(&self) -> bool {
-        // The end of the stream has used up one slot.
-        let others = u32::try_from(self.most - 1).unwrap_or(u32::MAX);
-        tokio::select! {
-            _ = self.slots.acquire_many(others) => true,
-            () = self.answers.closed() => false,
-        }
-    }
-}
-
 /// Cancel safe.
 async fn use_slot(slots: &Semaphore) {
     slots.acquire().await.expect("the slots are never closed").forget();
-}
-
-/// Echoes the pulses of one stream, and tells the node while they are missed. A stream that has ended says nothing about the
-/// leader.
-async fn receive_pulses(
-    service: RaftService,
-    mut proof: Proof,
-    mut stream: Streaming<v1::PulseRequest>,
-    echoes: mpsc::Sender<Result<v1::PulseResponse, Status>>,
-) {
-    let (mut timer, mut stopping) = (PulseTimer::new(service.election_timeout), service.stopping.clone());
-    let mut sender = None;
-    // An actor that has ended misses nobody.
-    let tell = |from, has_stopped| service.actor.pulse(from, has_stopped).map(drop);
-    loop {
-        let pulse = tokio::select! {
-            biased;
-            () = stopping.wait_for(|stop| *stop).map(drop) => return,
-            pulse = stream.message() => pulse.ok().flatten(),
-            () = timer.overdue() => {
-                let Some(from) = sender else { continue };
-                warn!(peer = %from, "the pulse of a leader has stopped: it is frozen, or cut off");
-                tell(from, true).await;
-                continue;
-            }
-        };
-        // With each pulse: an earlier stream may have been cut off, and say something else.
-        if let Some(from) = sender {
-            tell(from, false).await;
-        }
-        let Some(pulse) = pulse else { return };
-        let envelope: Envelope = wire::envelope!(pulse);
-        if envelope.check(service.actor.identity()).is_err() || proof.check(envelope.from).await.is_err() {
-            // The link of that node is refused, too, and hears why.
-            return;
-        }
-        sender = Some(envelope.from);
-        timer.heard();
-        if timer.has_begun() {
-            info!(peer = %envelope.from, "follows the pulse of a leader");
-        }
-        // A sender that does not wait for its echoes is no leader.
-        if echoes.try_send(Ok(v1::PulseResponse {})).is_err() {
-            return;
-        }
-    }
-}
-
-async fn receive_forwards(
-    service: RaftService,
-    mut proof: Proof,
-    mut stream: Streaming<v1::ForwardRequest>,
-    answers: mpsc::Sender<ForwardResult>,
-    slots: Arc<Semaphore>,
-) {
-    let mut stopping = service.stopping.clone();
-    loop {
-        let next = async {
-            use_slot(&slots).await;
-            stream.message().await
-        };
-        let message = tokio::select! {
-            message = next => message,
-            // Needed even while all slots are in use, because then none will be released.
-            () = answers.closed() => return,
-            // The node has answered every request that it took, and takes no more.
-            _ = stopping.wait_for(|stop| *stop) => return,
-        };
-        let Ok(Some(mut message)) = message else { return };
-        let id = message.id;
-        let is_proved = service.is_of_member(&proof, &message).await;
-        let traceparent = std::mem::take(&mut message.traceparent);
-        let timeout = Duration::from_millis(message.timeout_ms);
-        let from = NodeId::new(message.from);
-        let tenant = Tenant::of(message.tenant, from);
-        let admitted = match service.admit(wire::envelope!(message)).await {
-            Ok(()) => proof.check_member(from).await.map_err(|refusal| refused(&refusal)),
-            Err(status) => Err(status),
-        };
-        let submit =
-            |request| service.handle.forwarded(id, tenant, request, timeout, answers.clone(), &traceparent);
-        let taken = match admitted {
-            Ok(()) => is_proved.and_then(|is_proved| forwarded_request(message, is_proved)).and_then(submit),
-            Err(status) => Err(RequestError::Refused(status.message().to_owned())),
-        };
-        if let Err(error) = taken {
-            // The channel has a place for each request that may be unanswered.
-            let _ = answers.try_send(ForwardResult { id, result: Err(error) });
-        }
-    }
-}
-
-/// A command that this node cannot apply must not enter the log: it would stop every node.
-///
-/// The node that admitted the command has checked it against its own size limits. `is_proved`: it is a member.
-pub(super) fn forwarded_request(
-    message: v1::ForwardRequest,
-    is_proved: bool,
-) -> Result<ForwardRequest, RequestError> {
-    use v1::forward_request::Request;
-    if !is_proved {
-        return Err(RequestError::Refused(
-            "rights are checked, and the nodes do not prove who they are: use TLS between them (https://), or give an operator \
-             a token"
-                .to_owned(),
-        ));
-    }
-    match message.request {
-        Some(Request::Command(payload)) => {
-            let (size, limit) = (payload.len(), LARGEST_COMMAND_BYTES);
-            if size > limit {
-                return Err(RequestError::Refused(format!(
-                    "the command has {size} bytes, the limit is {limit}"
-                )));
-            }
-            Command::decode(&payload).map_err(|error| RequestError::Refused(error.to_string()))?;
-            Ok(ForwardRequest::Write(payload))
-        }
-        Some(Request::ReadIndex(_)) => Ok(ForwardRequest::ReadIndex),
-        Some(Request::LeaseTime(v1::LeaseTimeRequest { lease, keeps_alive })) => {
-            Ok(ForwardRequest::Lease { lease: LeaseId::new(lease), keeps_alive })
-        }
-        Some(Request::HandOver(request)) => {
-            Ok(ForwardRequest::HandOver(Some(NodeId::new(request.to)).filter(|to| to.get() != 0)))
-        }
-        Some(Request::Changes(json)) => match serde_json::from_slice(&json) {
-            Ok(changes) => Ok(ForwardRequest::Change(changes)),
-            Err(error) => {
-                Err(RequestError::NotChanged(format!("{error}: do all nodes run the same version?")))
-            }
-        },
-        None => Err(RequestError::Refused("request unknown to this version: upgrade this node".to_owned())),
-    }
 }
 
 pub(super) fn refused(refusal: &Refusal) -> Status {

@@ -184,6 +184,7 @@ pub(super) fn append_to_wire(
         request_id: request.request_id,
         read_round: request.read_round,
         incarnation: envelope.incarnation,
+        is_notice: request.is_notice,
     }
 }
 

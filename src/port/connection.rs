@@ -23,7 +23,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::BoxError;
-use axum::http::header::CONNECTION;
+use axum::http::header::{CONNECTION, DATE};
 use axum::http::{HeaderValue, Request, Response, Version};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
@@ -46,9 +46,11 @@ use crate::api::ApiError;
 use crate::api::caller::Caller;
 use crate::budget::{ConnectionBudget, MAX_HEADER_BYTES, RequestTicket};
 use crate::client::net::{Duplex, Stream};
+use crate::grpc::direct::{DirectMethod, Served};
 use crate::observe::audit::{Audit, AuditedRequest};
+use crate::observe::metrics::{Metrics, method};
 use crate::observe::traces::Trace;
-use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
+use crate::tls::{AcceptedStream, Certificate, HANDSHAKE, today};
 use crate::{grpc, http};
 
 /// What a stream may send before it is read: a whole request, so that a Set never waits for a window.
@@ -113,6 +115,9 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 /// 64 KiB: 625 MiB if ten thousand clients read nothing of their watches. The library's own limit is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
+/// The response to a request, while it is made.
+type Responding = BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>;
+
 type Http = auto::Builder<TokioExecutor>;
 
 /// HTTP/1.1 and HTTP/2, distinguished by their first bytes.
@@ -122,6 +127,7 @@ fn http(max_streams: u32) -> Http {
     http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEADER_BYTES);
     http.http2()
         .timer(TokioTimer::new())
+        .auto_date_header(false)
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
         .max_concurrent_streams(max_streams)
@@ -311,7 +317,7 @@ where
 {
     type Response = Response<OutgoingBody>;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>;
+    type Future = Responding;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -333,10 +339,7 @@ where
     }
 }
 
-fn refused<B>(
-    request: &Request<B>,
-    error: &ApiError,
-) -> BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>> {
+fn refused<B>(request: &Request<B>, error: &ApiError) -> Responding {
     Box::pin(ready(Ok(refuse(request, error).map(|body| OutgoingBody::new(body, None)))))
 }
 
@@ -349,8 +352,16 @@ fn refuse<B>(request: &Request<B>, error: &ApiError) -> Response<axum::body::Bod
     // HTTP/2 has no such header.
     if request.version() < Version::HTTP_2 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    } else {
+        add_date(&mut response);
     }
     response
+}
+
+/// The library adds the header `Date` only over HTTP/1.1, because gRPC has no use for it.
+fn add_date<B>(response: &mut Response<B>) {
+    let date = HeaderValue::try_from(httpdate::fmt_http_date(today()));
+    response.headers_mut().insert(DATE, date.expect("a date is ASCII"));
 }
 
 /// The routes of a port, within its memory budgets.
@@ -363,64 +374,85 @@ struct BudgetedRoutes {
 }
 
 impl BudgetedRoutes {
-    fn respond<B>(
-        &self,
-        request: Request<B>,
-        ticket: Arc<RequestTicket>,
-    ) -> BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>
+    fn respond<B>(&self, request: Request<B>, ticket: Arc<RequestTicket>) -> Responding
     where
         B: Body<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Into<BoxError>,
     {
-        let timeout = self.port.body_timeout(request.uri().path());
-        // HTTP/2 has another way to say that.
-        let leaving = (request.version() < Version::HTTP_2).then(|| Arc::clone(&self.leaving));
-        let measured =
-            self.port.metrics.clone().map(|metrics| (metrics, request.uri().clone(), Instant::now()));
-        let trace = self.port.metrics.as_ref().and_then(|metrics| metrics.trace(&request));
-        let asked = self.port.audit.as_ref().map(|_| AuditedRequest {
-            line: format!("{} {}", request.method(), request.uri().path()),
-            certificate: self.remote.certificate.clone(),
-        });
         let is_grpc = grpc::is_grpc(&request);
-        let caller =
-            Caller::of(request.headers(), self.remote.certificate.as_deref(), self.remote.is_private);
+        let exchange = self.exchange(&request, is_grpc, Arc::clone(&ticket));
         let (mut head, body) = request.into_parts();
         if let (Some(certificate), Audience::Peers) = (&self.remote.certificate, self.port.audience) {
             head.extensions.insert(Arc::clone(certificate));
         }
-        let method = is_grpc.then(|| head.uri.path());
-        let served = if self.port.is_stream_of_client(head.uri.path()) {
+        let (timeout, method) = (self.port.body_timeout(head.uri.path()), is_grpc.then(|| head.uri.path()));
+        if self.port.is_stream_of_client(head.uri.path()) {
             let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
-            let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, method);
-            self.port.routes.clone().call(Request::from_parts(head, body)).boxed()
-        } else {
-            let body = IncomingBody::new(body, Arc::clone(&ticket), timeout, method);
-            let request = Request::from_parts(head, body);
-            match &self.port.direct {
-                Some(direct) => direct.serve(request),
-                None => self.port.routes.clone().call(request).boxed(),
-            }
-        };
-        // The scopes are no `async fn`s: those would hold `served` twice, and each request would take kilobytes more.
-        Box::pin(async move {
-            let served = Audit::scope(asked, Trace::scope(trace.clone(), served));
-            let served = Arc::clone(&ticket).scope(served);
-            let mut response = match caller {
-                None => served.await?,
-                Some(caller) => caller.scope(served).await?,
-            };
+            let body = IncomingBody::new(body, ticket, timeout, method);
+            return exchange.serve(self.port.routes.clone().call(Request::from_parts(head, body)));
+        }
+        let body = IncomingBody::new(body, ticket, timeout, method);
+        let request = Request::from_parts(head, body);
+        match self.port.direct.clone().zip(DirectMethod::of(&request)) {
+            Some((direct, DirectMethod::Get)) => exchange.serve(direct.get(request)),
+            Some((direct, DirectMethod::Set)) => exchange.serve(direct.set(request)),
+            None => exchange.serve(self.port.routes.clone().call(request)),
+        }
+    }
+
+    fn exchange<B>(&self, request: &Request<B>, is_grpc: bool, ticket: Arc<RequestTicket>) -> Exchange {
+        let (Port { metrics, audit, .. }, remote) = (&self.port, &self.remote);
+        let is_http_2 = request.version() >= Version::HTTP_2;
+        Exchange {
+            ticket,
+            caller: Caller::of(request.headers(), remote.certificate.as_deref(), remote.is_private),
+            audited: audit.as_ref().map(|_| AuditedRequest {
+                line: format!("{} {}", request.method(), request.uri().path()),
+                certificate: remote.certificate.clone(),
+            }),
+            trace: metrics.as_ref().and_then(|metrics| metrics.trace(request)),
+            measured: metrics.clone().map(|metrics| (metrics, method(request.uri().path()), Instant::now())),
+            // HTTP/2 has another way to say that.
+            leaving: (!is_http_2).then(|| Arc::clone(&self.leaving)),
+            needs_date: is_http_2 && !is_grpc,
+        }
+    }
+}
+
+/// What surrounds a request and its response, whoever serves it.
+struct Exchange {
+    ticket: Arc<RequestTicket>,
+    caller: Option<Caller>,
+    audited: Option<AuditedRequest>,
+    trace: Option<Trace>,
+    /// With its method, and when it began.
+    measured: Option<(Arc<Metrics>, &'static str, Instant)>,
+    /// Whether the connection ends with this response.
+    leaving: Option<Arc<AtomicBool>>,
+    /// See [`add_date`].
+    needs_date: bool,
+}
+
+impl Exchange {
+    /// Nothing here is `async`, which would hold `served` twice: see `docs/decisions/write-path.md`.
+    fn serve(self, served: impl Served) -> Responding {
+        let Self { ticket, caller, audited, trace, measured, leaving, needs_date } = self;
+        let served = Audit::scope(audited, Trace::scope(trace.clone(), Caller::scope_of(caller, served)));
+        Box::pin(Arc::clone(&ticket).scope(served).map(move |Ok(mut response)| {
             if leaving.is_some_and(|leaving| leaving.load(Ordering::Relaxed)) {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
-            if let Some((metrics, uri, begun)) = measured {
-                metrics.served(uri.path(), code(&response), begun.elapsed());
+            if needs_date {
+                add_date(&mut response);
+            }
+            if let Some((metrics, method, begun)) = measured {
+                metrics.served(method, code(&response), begun.elapsed());
             }
             if let Some(trace) = trace {
                 trace.end(code(&response));
             }
             Ok(response.map(|body| OutgoingBody::new(body, Some(ticket))))
-        })
+        }))
     }
 }
 

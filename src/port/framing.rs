@@ -8,8 +8,14 @@ use bytes::{Bytes, BytesMut};
 use crate::api::ApiError;
 use crate::api::fields::Nesting;
 
-/// A flag, and the length in big-endian order.
-const PREFIX_BYTES: usize = 5;
+/// What comes before each message: a flag for compression, and the length in big-endian order.
+pub(crate) const PREFIX_BYTES: usize = 5;
+
+/// The length of the message that these bytes announce, and what follows the prefix.
+pub(crate) fn split_prefix(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let (&[_, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
+    Some((u32::from_be_bytes(length) as usize, rest))
+}
 
 /// The part of a message that has arrived.
 #[derive(Debug)]
@@ -33,8 +39,7 @@ impl PartialMessage {
     pub(crate) fn add(&mut self, more: Bytes) -> Result<Bytes, ApiError> {
         let whole = self.complete(more);
         let Some(nesting) = self.nesting else { return Ok(whole) };
-        if let Some((&[_, length @ ..], message)) = whole.split_first_chunk::<PREFIX_BYTES>() {
-            let length = u32::from_be_bytes(length) as usize;
+        if let Some((length, message)) = split_prefix(&whole) {
             // The library would decode all of them.
             if std::mem::replace(&mut self.has_message, true) || message.len() > length {
                 return Err(ApiError::invalid(
@@ -73,8 +78,7 @@ impl PartialMessage {
     /// The length of the whole messages with which these bytes begin; all of them if one is too long.
     fn whole_bytes(&self, bytes: &[u8]) -> usize {
         let mut rest = bytes;
-        while let Some((&[_, length @ ..], after)) = rest.split_first_chunk::<PREFIX_BYTES>() {
-            let length = u32::from_be_bytes(length) as usize;
+        while let Some((length, after)) = split_prefix(rest) {
             if length > self.max_bytes {
                 return bytes.len();
             }

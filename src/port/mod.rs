@@ -18,7 +18,7 @@ pub(crate) mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
 mod frames;
-mod framing;
+pub(crate) mod framing;
 mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::Request;
+use axum::http::{HeaderName, Request};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use lograft_node::limits::Limits;
 use lograft_types::ClusterId;
@@ -228,7 +228,9 @@ impl Port {
         if is_grpc(request) && is_foreign(request.headers(), request.uri()) {
             return Err(ApiError::foreign_page());
         }
-        let (Some(own), Some(meant)) = (self.cluster, request.headers().get(CLUSTER_ID)) else {
+        let (Some(own), Some(meant)) =
+            (self.cluster, request.headers().get(const { HeaderName::from_static(CLUSTER_ID) }))
+        else {
             return Ok(());
         };
         let parsed = meant.to_str().ok().and_then(|meant| meant.parse().ok()).map(ClusterId::new);

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
 use crate::budget::ConnectionBudget;
@@ -152,16 +152,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         let mut inner = self.inner();
         ready!(inner.wait(context));
         let before = buffer.filled().len();
-        let result = if inner.is_crowded {
-            let most = buffer.remaining().min(CROWDED_TURN_BYTES);
-            let mut part = ReadBuf::new(buffer.initialize_unfilled_to(most));
-            let result = Pin::new(&mut inner.stream).poll_read(context, &mut part);
-            let read = part.filled().len();
-            buffer.advance(read);
-            result
-        } else {
-            Pin::new(&mut inner.stream).poll_read(context, buffer)
-        };
+        let most = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
+        let result = Pin::new(&mut (&mut inner.stream).take(most)).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
         inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
         result

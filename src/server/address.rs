@@ -343,7 +343,7 @@ fn known_at(peer_url: String, meta: Meta) -> Meta {
     if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
         return meta;
     }
-    // Away from the other cluster's address, a displaced node is a member of its own cluster again, and may be doubted anew.
+    // Away from the other cluster's address, a displaced node is a member of its own cluster again, and on probation anew.
     let meta = match meta.standing {
         Standing::Displaced => founded_alone(Meta { standing: Standing::Member, ..meta }),
         _ => meta,

@@ -31,7 +31,7 @@ use crate::server::systemd;
 ///
 /// A day: by then, the members that were away are back. Later, a wrong address in another cluster is more likely, and must
 /// not stop this one.
-const DOUBTS_S: u64 = 24 * 3600;
+const PROBATION_S: u64 = 24 * 3600;
 
 /// Locks the data directory and checks that it belongs to this node. An empty directory becomes this node's, which must
 /// then ask the others what it is.
@@ -147,23 +147,23 @@ fn founder(
     Ok(if is_alone { founded_alone(meta) } else { meta })
 }
 
-/// From now on, the node may turn out to be at the address of another cluster's member: see [`doubts_last`].
+/// From now on, the node may turn out to be at the address of another cluster's member: see [`probation_left`].
 pub(super) fn founded_alone(meta: Meta) -> Meta {
     Meta { founded_alone_s: Some(seconds_since_1970()), ..meta }
 }
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the directory tells when it was made; a wrong clock only ends doubts early"
+    reason = "the directory tells when it was made; a wrong clock only ends the probation early"
 )]
 fn seconds_since_1970() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 /// For how long the address of a node that founded its cluster by itself may still turn out to be a member's.
-pub(super) fn doubts_last(meta: &Meta) -> Option<Duration> {
+pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
     let lasted_s = seconds_since_1970().saturating_sub(meta.founded_alone_s?);
-    DOUBTS_S.checked_sub(lasted_s).map(Duration::from_secs)
+    PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 
 /// Asks the other members what this node with its new directory is, and answers those that ask the same. Clients are told

@@ -311,8 +311,8 @@ fn with_registry(
 ) -> RaftService {
     let raft = raft.asking(dialer.clone(), config.others().into_iter().map(|(name, _)| name).collect());
     let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
-    match directory::doubts_last(meta) {
-        Some(lasts) => raft.doubting(Dialer::new(tls.peers.clone(), None), lasts),
+    match directory::probation_left(meta) {
+        Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
         None => raft,
     }
 }

@@ -1,5 +1,8 @@
 //! Recent entries in memory, for the peers and for the state machine, bounded in bytes.
 //!
+//! An entry leaves as soon as both have it. So the cache of a healthy cluster is almost empty, and its memory is used again
+//! while the processor still has it at hand.
+//!
 //! # Invariants
 //! - The entries have consecutive indexes.
 //! - Entries that are not durable yet are never evicted: the log's readers may not see them. Their size is bounded by
@@ -49,15 +52,18 @@ impl EntryCache {
 
     /// Evicts the oldest entries until the cache is within its bound, but none after `persisted`.
     pub(crate) fn evict(&mut self, persisted: LogIndex) {
-        while self.size_bytes > self.capacity_bytes {
-            match self.entries.front() {
-                Some(oldest) if oldest.id.index <= persisted => {
-                    self.size_bytes -= weight(oldest);
-                    self.entries.pop_front();
-                }
-                _ => return,
-            }
-        }
+        while self.size_bytes > self.capacity_bytes && self.evict_oldest(persisted) {}
+    }
+
+    /// Evicts the entries up to this one, which must be durable.
+    pub(crate) fn release(&mut self, through: LogIndex) {
+        while self.evict_oldest(through) {}
+    }
+
+    /// Returns whether there was an entry up to `through`.
+    fn evict_oldest(&mut self, through: LogIndex) -> bool {
+        let oldest = self.entries.pop_front_if(|oldest| oldest.id.index <= through);
+        oldest.map(|oldest| self.size_bytes -= weight(&oldest)).is_some()
     }
 
     /// The entry at this index.

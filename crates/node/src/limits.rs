@@ -92,7 +92,7 @@ pub struct Limits {
     ///
     /// 1 MiB: a few milliseconds, so that heartbeats do not wait for a node that catches up.
     pub max_turn_bytes: usize,
-    /// How many bytes of recent entries stay in memory, for peers and for the state machine.
+    /// How many bytes of entries stay in memory that a peer or the state machine still lacks.
     ///
     /// 16 MiB: twice what may be in flight to a peer, so a peer that keeps up never makes the leader read its disk.
     pub entry_cache_bytes: usize,

@@ -135,6 +135,7 @@ impl Node {
         self.dispatch(&mut effects);
         self.operator_log.check_handover(view!(self));
         self.apply_committed(&mut effects);
+        self.cache.release(self.applied().min(self.raft.replicated_index()));
         self.end_changes(&mut effects);
         self.check_removal(&mut effects);
         self.advance_snapshots(&mut effects);

@@ -101,6 +101,7 @@ impl AppendRequest {
             commit: self.commit,
             request_id: self.request_id,
             read_round: self.read_round,
+            is_notice: false,
             clipped,
         }
     }

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use lograft_kv::{RequestMark, Selection};
 use lograft_raft::ReadId;
 use lograft_types::{EntryId, LeaseId, LogIndex, MemberChange, NodeId, Term};
+use slab::Slab;
 
 use crate::event::{ForwardId, ForwardToken};
 use crate::request::{ClientResponse, ClientToken};
@@ -25,6 +26,7 @@ pub(crate) struct Waiter {
     pub(crate) stage: Stage,
     pub(crate) timeout_ms: u64,
     deadline_tick: u64,
+    id: WaiterId,
 }
 
 /// What is asked, and by whom.
@@ -85,7 +87,7 @@ impl Operation {
 #[derive(Clone, Debug)]
 pub(crate) enum Read {
     Get(Bytes),
-    List(Selection),
+    List(Box<Selection>),
     View,
     /// Nothing: only checks that a read could be served.
     Barrier,
@@ -104,7 +106,12 @@ pub(crate) enum Origin {
 
 /// Identifies a waiting request in the table; later requests have larger ids.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct WaiterId(u64);
+pub(crate) struct WaiterId {
+    /// No two requests have the same.
+    arrival: u64,
+    /// Its place in the table, which a later request may take.
+    slot: usize,
+}
 
 /// What a request waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +154,7 @@ pub(crate) struct Clock {
 #[derive(Debug)]
 pub(crate) struct Pending {
     clock: Clock,
-    requests: BTreeMap<WaiterId, Waiter>,
+    requests: Slab<Waiter>,
     deadlines: BTreeSet<(u64, WaiterId)>,
     parked: BTreeMap<Kind, BTreeSet<WaiterId>>,
     delayed: BTreeSet<WaiterId>,
@@ -166,7 +173,7 @@ impl Pending {
     pub(crate) fn new(tick_ms: u64) -> Self {
         Self {
             clock: Clock { now: 0, tick_ms },
-            requests: BTreeMap::new(),
+            requests: Slab::new(),
             deadlines: BTreeSet::new(),
             parked: BTreeMap::new(),
             delayed: BTreeSet::new(),
@@ -200,10 +207,10 @@ impl Pending {
     }
 
     fn insert(&mut self, operation: Operation, stage: Stage, timeout_ms: u64) -> WaiterId {
-        let id = WaiterId(self.next_waiter);
+        let id = WaiterId { arrival: self.next_waiter, slot: self.requests.vacant_key() };
         self.next_waiter += 1;
         let deadline_tick = self.clock.now + timeout_ms.div_ceil(self.clock.tick_ms).max(1);
-        self.requests.insert(id, Waiter { operation, stage, timeout_ms, deadline_tick });
+        self.requests.insert(Waiter { operation, stage, timeout_ms, deadline_tick, id });
         self.deadlines.insert((deadline_tick, id));
         id
     }
@@ -227,7 +234,8 @@ impl Pending {
 
     /// Ends the wait of a request. `None` if it was answered already.
     pub(crate) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
-        let waiter = self.requests.remove(&id)?;
+        self.get(id)?;
+        let waiter = self.requests.remove(id.slot);
         self.deadlines.remove(&(waiter.deadline_tick, id));
         match waiter.stage {
             Stage::Parked => forget(&mut self.parked, waiter.operation.kind(), |waiters| remove(waiters, id)),
@@ -252,19 +260,18 @@ impl Pending {
 
     /// Ends the wait of all these requests.
     pub(crate) fn finish_all(&mut self, which: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
-        let ids: Vec<_> =
-            self.requests.iter().filter(|(_, waiter)| which(waiter)).map(|(id, _)| *id).collect();
+        let ids: BTreeSet<_> = self.all().filter(|waiter| which(waiter)).map(|waiter| waiter.id).collect();
         ids.into_iter().filter_map(|id| self.finish(id)).collect()
     }
 
     /// The parked requests of one kind, in order of arrival.
     pub(crate) fn parked(&self, kind: Kind) -> impl Iterator<Item = (WaiterId, &Waiter)> {
-        self.parked.get(&kind).into_iter().flatten().map(|id| (*id, &self.requests[id]))
+        self.parked.get(&kind).into_iter().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
     /// All parked requests.
     pub(crate) fn all_parked(&self) -> impl Iterator<Item = (WaiterId, &Waiter)> {
-        self.parked.values().flatten().map(|id| (*id, &self.requests[id]))
+        self.parked.values().flatten().map(|id| (*id, &self.requests[id.slot]))
     }
 
     /// How long a request still waits, in milliseconds: the time that a leader has to handle it.
@@ -278,11 +285,20 @@ impl Pending {
             Operation::Lease { lease, keeps_alive: true, .. } => Some(lease),
             _ => None,
         };
-        self.requests.values().filter_map(lease).collect()
+        self.all().filter_map(lease).collect()
     }
 
     pub(crate) fn get(&self, id: WaiterId) -> Option<&Waiter> {
-        self.requests.get(&id)
+        self.requests.get(id.slot).filter(|waiter| waiter.id == id)
+    }
+
+    fn get_mut(&mut self, id: WaiterId) -> Option<&mut Waiter> {
+        self.requests.get_mut(id.slot).filter(|waiter| waiter.id == id)
+    }
+
+    /// All requests, in no order.
+    fn all(&self) -> impl Iterator<Item = &Waiter> {
+        self.requests.iter().map(|(_, waiter)| waiter)
     }
 
     /// A parked write became this entry.
@@ -363,7 +379,7 @@ impl Pending {
 
     /// The leader's response to a forwarded write waits for this index to be applied. It was taken from its list.
     pub(crate) fn answered(&mut self, id: WaiterId, response: ClientResponse, index: LogIndex) {
-        let Some(waiter) = self.requests.get_mut(&id) else { return };
+        let Some(waiter) = self.get_mut(id) else { return };
         if let Origin::Client(token) = waiter.operation.origin() {
             waiter.operation = Operation::Answered { response: Box::new(response), token };
             self.apply_first(BTreeSet::from([id]), index);
@@ -439,7 +455,7 @@ impl Pending {
 
     /// Returns the kind of the request.
     fn set_stage(&mut self, id: WaiterId, stage: Stage) -> Kind {
-        let waiter = self.requests.get_mut(&id).expect("only requests that wait are in a list");
+        let waiter = self.get_mut(id).expect("only requests that wait are in a list");
         waiter.stage = stage;
         waiter.operation.kind()
     }
@@ -459,4 +475,20 @@ fn forget<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&
 fn remove(waiters: &mut BTreeSet<WaiterId>, id: WaiterId) -> bool {
     waiters.remove(&id);
     waiters.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_id_of_a_request_that_was_answered_does_not_find_the_next_one_in_its_slot() {
+        let mut pending = Pending::new(10);
+        let read = || Operation::Read { read: Read::Barrier, token: ClientToken(1) };
+        let old = pending.insert(read(), Stage::Parked, 100);
+        assert!(pending.finish(old).is_some());
+        let new = pending.insert(read(), Stage::Parked, 100);
+        assert_eq!(new.slot, old.slot);
+        assert!(old < new && pending.finish(old).is_none() && pending.get(new).is_some());
+    }
 }

@@ -28,8 +28,8 @@ pub enum ClientRequest {
     },
     /// Keys in order.
     List {
-        /// Which ones. A search takes long; a caller can make it itself in a [`ClientRequest::View`].
-        selection: Selection,
+        /// Which ones. A search takes long; a caller can make it itself in a [`ClientRequest::View`]. In a box, so that all other requests are small.
+        selection: Box<Selection>,
         /// How fresh the response must be.
         consistency: Consistency,
     },

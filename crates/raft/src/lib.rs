@@ -352,6 +352,12 @@ impl Raft {
         self.log.persisted()
     }
 
+    /// The last entry that is durable here and, if this node leads, on every peer.
+    pub fn replicated_index(&self) -> LogIndex {
+        let Role::Leader(leader) = &self.role else { return self.log.persisted() };
+        leader.match_indexes().fold(self.log.persisted(), LogIndex::min)
+    }
+
     /// The term of an entry.
     ///
     /// # Errors

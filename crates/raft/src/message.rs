@@ -57,6 +57,9 @@ pub struct AppendEntries {
     pub request_id: u64,
     /// The round of leadership confirmation; the response repeats it.
     pub read_round: u64,
+    /// It only tells a new commit index. The leader has no use for a response that says that it matched, so the receiver's
+    /// caller may leave that out.
+    pub is_notice: bool,
     /// The receiver's caller has cut entries off the end, for lack of credit: the response is [`AppendResult::Busy`].
     /// Never sent.
     pub clipped: bool,

@@ -396,7 +396,8 @@ impl Progress {
     /// needs a snapshot learns it from the file.
     pub(super) fn commit_news(&mut self, says: LeaderHeader) -> Option<AppendEntries> {
         let idle = self.in_flight().0 == 0 && !matches!(self.state, State::Snapshot);
-        (idle && says.commit.min(self.match_index) > self.commit_told).then(|| self.heartbeat(says))
+        let is_news = idle && says.commit.min(self.match_index) > self.commit_told;
+        is_news.then(|| AppendEntries { is_notice: true, ..self.heartbeat(says) })
     }
 
     fn message_at_next(
@@ -423,6 +424,7 @@ impl Progress {
             commit,
             request_id: self.last_request_id,
             read_round: says.read_round,
+            is_notice: false,
             clipped: false,
         }
     }

@@ -36,6 +36,10 @@ impl Leader {
         self.peers.get(&peer)
     }
 
+    pub(super) fn match_indexes(&self) -> impl Iterator<Item = LogIndex> {
+        self.peers.values().map(Progress::match_index)
+    }
+
     /// Makes the members of this configuration the peers: new ones are probed at `next_index`, and removed ones get no
     /// more messages. Request ids up to `last_request_id` are taken.
     pub(super) fn set_peers(

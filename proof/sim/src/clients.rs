@@ -236,7 +236,7 @@ impl Clients {
                 ClientRequest::Write(Command::Delete { key, if_mod_revision: Some(condition) })
             }
             62..88 => ClientRequest::Get { key, consistency },
-            88..93 => ClientRequest::List { selection: self.draw_selection(&key), consistency },
+            88..93 => ClientRequest::List { selection: Box::new(self.draw_selection(&key)), consistency },
             93..96 => ClientRequest::View { consistency },
             // A stranger tries to end a lease on which somebody may rely.
             96 if model.rights().enabled => {

@@ -73,6 +73,8 @@ pub(super) struct World<'t> {
     forwarded_changes: BTreeSet<ForwardToken>,
     /// Forwarded requests at the node that sent them.
     awaited: BTreeSet<Asker>,
+    /// Notices of a commit without a response yet: their senders, receivers and request ids.
+    notices: BTreeSet<(NodeId, NodeId, u64)>,
     /// Database files on their way.
     transfers: BTreeMap<u64, Flight>,
     /// Clients that want a database file.
@@ -139,6 +141,7 @@ impl<'t> World<'t> {
             forwarded: BTreeMap::new(),
             forwarded_changes: BTreeSet::new(),
             awaited: BTreeSet::new(),
+            notices: BTreeSet::new(),
             transfers: BTreeMap::new(),
             snapshot_requests: BTreeMap::new(),
             changes: BTreeMap::new(),

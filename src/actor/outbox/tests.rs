@@ -27,6 +27,7 @@ fn append(request_id: u64, size_bytes: u32) -> AppendEntries {
         commit: LogIndex::ZERO,
         request_id,
         read_round: 0,
+        is_notice: false,
         clipped: false,
     }
 }
@@ -152,4 +153,18 @@ fn what_waits_without_a_link_is_handed_back_and_only_the_newest_vote_request_is_
     assert_eq!(ids, [1, 2, 3].map(ForwardId));
     assert!(outbox.next_append().now_or_never().is_none(), "the core knows that the entries are lost");
     assert_eq!(outbox.link_down(), []);
+}
+
+#[test]
+fn a_notice_that_replaces_a_heartbeat_wants_its_response() {
+    let outbox = linked(&Limits::default());
+    for (is_notice, leaves_as_notice) in
+        [([true, true], true), ([false, true], false), ([true, false], false)]
+    {
+        for is_notice in is_notice {
+            outbox.push(PeerMessage::Heartbeat(AppendEntries { is_notice, ..append(1, 0) }));
+        }
+        let Some(Parcel::Heartbeat(sent)) = outbox.next_urgent().now_or_never() else { panic!() };
+        assert_eq!(sent.is_notice, leaves_as_notice, "{is_notice:?}");
+    }
 }

@@ -356,6 +356,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
             commit: LogIndex::ZERO,
             request_id,
             read_round: 0,
+            is_notice: false,
             clipped: false,
         },
         payloads: Payloads::InLog,
@@ -399,6 +400,7 @@ async fn an_entry_that_is_damaged_in_the_log_is_reported_to_the_node() {
         commit: LogIndex::ZERO,
         request_id: 1,
         read_round: 0,
+        is_notice: false,
         clipped: false,
     };
     bench.outbox.push(PeerMessage::Append { request, payloads: Payloads::InLog });
@@ -420,6 +422,7 @@ async fn an_acknowledgement_for_another_node_is_refused_and_counted() {
         commit: LogIndex::ZERO,
         request_id: 7,
         read_round: 0,
+        is_notice: false,
         clipped: false,
     }));
     let request_id = next(&mut appends).await.request_id;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use lograft_kv::Signer;
+use lograft_kv::{Command, Signer};
 use lograft_node::limits::Limits;
-use lograft_node::{DiskWatermark, PeerRequest};
+use lograft_node::{DiskWatermark, PeerRequest, PeerResult};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
 use lograft_types::{Identity, LogIndex, NodeId, Term};
 use tokio::sync::{mpsc, watch};
@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 
+use super::forwards::forwarded_request;
 use super::*;
 use crate::actor::{ClientMessage, PeerEvent, PendingForward};
 use crate::client::net::Listener;
@@ -97,6 +98,28 @@ async fn hear_append(lane: &mut mpsc::Receiver<PeerEvent>) -> u64 {
         PeerEvent::Append { request: PeerRequest::Append(append), .. } => append.request_id,
         other => panic!("{other:?}"),
     }
+}
+
+#[tokio::test]
+async fn a_notice_gets_a_response_only_if_it_does_not_match() {
+    let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
+    let notice = |id| v1::AppendEntriesRequest { is_notice: true, ..append(id) };
+    let requests = tokio_stream::iter([notice(1), notice(2), append(3)]);
+    let answers = tokio::spawn(async move { client.append_entries(requests).await.unwrap().into_inner() });
+    let (_, to_peer) = hear_opened(&mut lane).await;
+    let Ok((_, raft::Response::AppendEntries(second))) = matched(2) else { panic!() };
+    let refused = AppendEntriesResponse {
+        result: AppendResult::Conflict { conflict: lograft_types::EntryId::ORIGIN },
+        ..second
+    };
+    // The next request is read only if the one before it has given its slot back.
+    for response in [matched(1), Ok((PEER, raft::Response::AppendEntries(refused))), matched(3)] {
+        hear_append(&mut lane).await;
+        to_peer.try_send(response).unwrap();
+    }
+    let answers =
+        answers.await.unwrap().take(2).map(|answer| answer.map(|it| (it.request_id, it.success)).unwrap());
+    assert_eq!(timeout(PATIENCE, answers.collect::<Vec<_>>()).await.unwrap(), [(2, false), (3, true)]);
 }
 
 #[tokio::test]

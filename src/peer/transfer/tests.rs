@@ -444,6 +444,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
             commit: LogIndex::ZERO,
             request_id,
             read_round: 0,
+            is_notice: false,
             clipped: false,
         })
     };

@@ -591,7 +591,7 @@ fn request(choices: &mut Unstructured<'_>) -> ClientRequest {
         0 | 4 => ClientRequest::Write(command(choices.byte())),
         1 | 5 | 9 | 13 => ClientRequest::Get { key: Bytes::from_static(b"a"), consistency },
         2 | 6 | 10 | 14 => ClientRequest::List {
-            selection: Selection { limit: 3, max_bytes: 100, ..Selection::default() },
+            selection: Box::new(Selection { limit: 3, max_bytes: 100, ..Selection::default() }),
             consistency,
         },
         3 | 11 => ClientRequest::Barrier,

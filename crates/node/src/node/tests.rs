@@ -47,6 +47,42 @@ fn writes_of_a_turn_are_one_batch() {
 }
 
 #[test]
+fn an_entry_stays_in_memory_until_every_peer_has_it() {
+    let mut bench = of_three();
+    bench.elect();
+    bench.acknowledge_everything(N2);
+    bench.acknowledge_everything(N3);
+    let token = bench.ask(set("k", "v"));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    let index = bench.node.raft().last().index;
+    assert!(bench.applied(token).is_some());
+    assert!(bench.node.cache.get(index).is_some(), "n3 may need it again");
+    bench.acknowledge_everything(N3);
+    assert!(bench.node.cache.get(index).is_none());
+}
+
+#[test]
+fn only_the_news_of_a_commit_is_a_notice() {
+    let mut bench = of_three();
+    bench.elect();
+    let notices = |bench: &Bench| -> Vec<bool> {
+        let to_n2 = bench.messages.iter().filter_map(|(to, message)| match message {
+            PeerMessage::Heartbeat(request) if *to == N2 => Some(request.is_notice),
+            _ => None,
+        });
+        to_n2.collect()
+    };
+    bench.acknowledge_everything(N2);
+    bench.messages.clear();
+    bench.ask(set("k", "v"));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    bench.ask(get("k", Consistency::Linearizable));
+    assert_eq!(notices(&bench), [true, false]);
+}
+
+#[test]
 fn linearizable_reads_of_a_turn_share_one_round() {
     let mut bench = of_three();
     bench.elect();

@@ -106,10 +106,15 @@ impl Encoder {
     /// Encodes lines of the state, each with its newline.
     pub(super) fn add_lines(&mut self, lines: &[u8], out: &mut Vec<u8>) {
         assert!(lines.ends_with(b"\n"), "whole lines");
-        for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        // Checksums are several times as fast over many lines as over one.
+        let (mut added, mut start) = (0, 0);
+        for end in memchr::memchr_iter(b'\n', lines).map(|newline| newline + 1) {
+            let line = &lines[std::mem::replace(&mut start, end)..end];
             let is_key = line.starts_with(b"{\"key\":") || line.starts_with(b"{\"key64\":");
             self.block_keys += u64::from(is_key);
-            self.add(line, out);
+            if end == lines.len() || self.is_block_full(end - added) {
+                self.add(&lines[std::mem::replace(&mut added, end)..end], out);
+            }
         }
     }
 
@@ -128,18 +133,24 @@ impl Encoder {
         SnapshotId { index: self.header.last.index, crc32c: trailer.crc32c }
     }
 
-    fn add(&mut self, line: &[u8], out: &mut Vec<u8>) {
+    /// Adds lines of which only the last can fill the block.
+    fn add(&mut self, lines: &[u8], out: &mut Vec<u8>) {
         if self.blocks.is_empty() {
             self.blocks.push(0);
         }
-        out.extend_from_slice(line);
-        self.bytes += line.len() as u64;
-        self.crc32c = crc32c::crc32c_append(self.crc32c, line);
-        self.block_crc32c = crc32c::crc32c_append(self.block_crc32c, line);
-        let start = self.blocks.last().copied().unwrap_or(0);
-        if self.bytes - start >= self.block_bytes {
+        out.extend_from_slice(lines);
+        self.bytes += lines.len() as u64;
+        self.crc32c = crc32c::crc32c_append(self.crc32c, lines);
+        self.block_crc32c = crc32c::crc32c_append(self.block_crc32c, lines);
+        if self.is_block_full(0) {
             self.end_block(out);
         }
+    }
+
+    /// Whether the block ends after this many more bytes.
+    fn is_block_full(&self, more_bytes: usize) -> bool {
+        let start = self.blocks.last().copied().unwrap_or(0);
+        self.bytes + more_bytes as u64 - start >= self.block_bytes
     }
 
     /// Ends the block, and begins the next one.

@@ -78,7 +78,7 @@ impl World<'_> {
         let (key, consistency) = (Bytes::from_static(b"k0"), Consistency::Linearizable);
         let range = KeyRange::prefix(&Bytes::from_static(b"k"));
         let selection = Selection { range, limit: 3, max_bytes: usize::MAX, ..Selection::default() };
-        let list = ClientRequest::List { selection, consistency };
+        let list = ClientRequest::List { selection: Box::new(selection), consistency };
         for at in self.members() {
             if self.machines[at].node.is_none() {
                 continue;

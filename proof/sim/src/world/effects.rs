@@ -4,7 +4,7 @@ use lograft_node::{
     AppendRequest, ClientResponse, ClientToken, Effects, Envelope, Event, ForwardFailure, ForwardResponse,
     ForwardToken, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal, RequestError, ResponseBody,
 };
-use lograft_raft::{AppendEntries, Response};
+use lograft_raft::{AppendEntries, AppendResult, Response};
 use lograft_storage::LogError;
 use lograft_types::{Entry, EntryKind, HardState, LogWrite, NodeId, Term, mark};
 
@@ -254,6 +254,14 @@ impl World<'_> {
         {
             request.commit = node.raft().commit();
         }
+        if let PeerMessage::Heartbeat(request) | PeerMessage::Append { request, .. } = &message {
+            // A node that has started again uses the same ids.
+            let sent = (self.id(at), to, request.request_id);
+            match request.is_notice {
+                true => self.notices.insert(sent),
+                false => self.notices.remove(&sent),
+            };
+        }
         let request = match message {
             PeerMessage::Heartbeat(request) => append_of(self.id(at), &request, Vec::new()),
             PeerMessage::Append { request, payloads: Payloads::Cached(entries) } => {
@@ -369,6 +377,13 @@ impl World<'_> {
             if self.grants.len() > GRANTS_KEPT {
                 self.grants.pop_front();
             }
+        }
+        if let Response::AppendEntries(append) = &response
+            && self.notices.remove(&(to, self.id(at), append.request_id))
+            && matches!(append.result, AppendResult::Matched { .. })
+        {
+            // As the peer port does.
+            return Ok(());
         }
         self.send(Packet { from: at, to, body: Body::Response { envelope, response } });
         Ok(())

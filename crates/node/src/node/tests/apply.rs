@@ -87,12 +87,12 @@ fn a_turn_lists_only_so_many_keys_and_asks_for_another() {
     bench.client_responses.clear();
     for consistency in [Consistency::Serializable, Consistency::Linearizable] {
         let request = ClientRequest::List {
-            selection: Selection {
+            selection: Box::new(Selection {
                 limit: 1000,
                 max_bytes: usize::MAX,
                 keys_only: true,
                 ..Selection::default()
-            },
+            }),
             consistency,
         };
         let events: Vec<_> = (0..250)

@@ -52,7 +52,7 @@ fn value(bench: &Bench, token: ClientToken) -> Option<u64> {
 
 fn list(consistency: Consistency) -> ClientRequest {
     ClientRequest::List {
-        selection: Selection { limit: 10, max_bytes: 1000, ..Selection::default() },
+        selection: Box::new(Selection { limit: 10, max_bytes: 1000, ..Selection::default() }),
         consistency,
     }
 }

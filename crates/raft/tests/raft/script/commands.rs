@@ -500,6 +500,7 @@ fn append_entries(leader_term: Term, args: &mut Args<'_>) -> Result<AppendEntrie
         commit,
         request_id: 1,
         read_round: 0,
+        is_notice: false,
         clipped: false,
     })
 }
