@@ -11,12 +11,14 @@
 //! - [`faults`]: what happens to them
 //! - the workloads: [`lives`], [`keys`], [`locks`], [`rights`], [`certificates`]
 //! - [`play`]: one seed, and how one that fails is shortened
+//! - [`cost`]: a load without faults, whose instructions are counted
 //!
 //! Caveats: threads take turns only where they wait, so races between threads stay unseen; `scripts/schedules` looks for
 //! those. Computing takes no time, unless a machine is paused or slow.
 
 pub mod certificates;
 pub mod cluster;
+pub mod cost;
 mod disk;
 pub mod faults;
 mod http;

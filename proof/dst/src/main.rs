@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use lograft_dst::cost;
 use lograft_dst::faults::Fault;
 use lograft_dst::play::{Scenario, Summary, Workload};
 
@@ -47,6 +48,9 @@ struct Arguments {
     /// Print what the seed came to as JSON, and leave no file
     #[arg(long, requires = "play")]
     json: bool,
+    /// Only play the load whose instructions scripts/instructions counts, and print how many operations it has
+    #[arg(long, value_name = "OPERATION", conflicts_with = "workload")]
+    cost: Option<cost::Operation>,
 }
 
 fn main() -> ExitCode {
@@ -55,6 +59,11 @@ fn main() -> ExitCode {
         (Some(workload), Some(seed)) => {
             let faults = arguments.faults.map(BTreeSet::from_iter);
             play_one(&Scenario { workload, seed, faults }, arguments.json)
+        }
+        _ if let Some(operation) = arguments.cost => {
+            let played =
+                cost::play(operation, arguments.seed).inspect_err(|violation| eprintln!("{violation}"));
+            played.inspect(|()| say(&cost::OPERATIONS.to_string())).is_ok()
         }
         _ => {
             let runs = play_all(&arguments);

@@ -436,8 +436,11 @@ impl AsyncRead for Socket {
                 return (Poll::Pending, None);
             }
             let count = own.received.len().min(buffer.remaining());
-            let read: Vec<u8> = own.received.drain(..count).collect();
-            buffer.put_slice(&read);
+            let (front, back) = own.received.as_slices();
+            let of_front = front.len().min(count);
+            buffer.put_slice(&front[..of_front]);
+            buffer.put_slice(&back[..count - of_front]);
+            own.received.drain(..count);
             own.outstanding -= count;
             (Poll::Ready(Ok(())), own.writer.take())
         });

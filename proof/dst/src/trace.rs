@@ -39,9 +39,14 @@ impl Debug for Trace {
 impl Trace {
     /// Keeps and hashes what is logged.
     pub fn new(lines: Lines) -> Self {
+        Self::at(Level::DEBUG, lines)
+    }
+
+    /// The same from this level on.
+    pub(crate) fn at(level: Level, lines: Lines) -> Self {
         let layer = fmt::layer().with_ansi(false).without_time().with_writer(lines.clone());
         // Not the frames of HTTP/2.
-        let ours = Targets::new().with_target("lograft", Level::DEBUG);
+        let ours = Targets::new().with_target("lograft", level);
         let subscriber = Registry::default().with(layer.with_filter(ours));
         Self { lines, _subscribed: tracing::subscriber::set_default(subscriber) }
     }

@@ -1,0 +1,80 @@
+//! A fixed load on a cluster without faults, whose instructions `scripts/instructions` counts.
+//!
+//! A benchmark on a shared machine cannot tell 3 % from its noise. Here the same program does the same work each time, from
+//! the client through all three nodes.
+
+use std::thread;
+
+use clap::ValueEnum;
+use futures_util::future::join_all;
+use lograft::client::Client;
+use lograft_node::Limits;
+use tracing::Level;
+
+use crate::cluster::{Cluster, NETWORK};
+use crate::trace::{Lines, Trace};
+use crate::{Violation, get_request, set_request};
+
+const CONNECTIONS: usize = 8;
+const CLIENTS: usize = 256;
+/// Each client reads or writes each of its own keys once.
+const KEYS_OF_CLIENT: usize = 40;
+const VALUE_BYTES: usize = 256;
+
+/// How many operations are counted.
+pub const OPERATIONS: usize = CLIENTS * KEYS_OF_CLIENT;
+
+/// What the clients do, all at the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Operation {
+    /// Overwrite keys
+    Set,
+    /// Read keys, linearizably
+    Get,
+}
+
+/// Fills a cluster, and then carries out [`OPERATIONS`].
+///
+/// # Errors
+/// The cluster does not serve them.
+pub fn play(operation: Operation, seed: u64) -> Result<(), Violation> {
+    let run = move || {
+        let mut cluster = Cluster::new(seed, Trace::at(Level::INFO, Lines::default()), NETWORK);
+        cluster.limits = Limits::default();
+        cluster.found(3);
+        let leader = cluster.until("a leader", Cluster::leader)?;
+        let connections: Vec<_> = (0..CONNECTIONS).map(|_| cluster.client(&[leader])).collect();
+        load(&mut cluster, &connections, Operation::Set)?;
+        begin_counting();
+        load(&mut cluster, &connections, operation)?;
+        // The end of the nodes is not counted.
+        std::mem::forget(cluster);
+        Ok(())
+    };
+    let simulation = thread::Builder::new().stack_size(16 << 20).spawn(run);
+    simulation.expect("the system can start a thread").join().expect("nothing panics")
+}
+
+/// The counter looks for this name.
+#[inline(never)]
+fn begin_counting() {
+    std::hint::black_box("the counters are zeroed");
+}
+
+fn load(cluster: &mut Cluster, connections: &[Client], operation: Operation) -> Result<(), Violation> {
+    let client = |number: usize| {
+        let connection = connections[number % connections.len()].clone();
+        async move {
+            let value = "v".repeat(VALUE_BYTES);
+            for key in (0..KEYS_OF_CLIENT).map(|own| format!("keys/{own:05}/{number:05}")) {
+                match operation {
+                    Operation::Set => drop(connection.set(set_request(&key, &value)).await?),
+                    Operation::Get => drop(connection.get(get_request(&key)).await?),
+                }
+            }
+            Ok::<_, lograft::client::Error>(())
+        }
+    };
+    let ended = cluster.wait("the load", join_all((0..CLIENTS).map(client)))?;
+    ended.into_iter().try_for_each(|ended| ended.map_err(|error| Violation(error.to_string())))
+}
