@@ -1,6 +1,6 @@
 //! This build beside another one, or beside etcd: the same loads on two clusters of three local nodes, in turns.
 //!
-//!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 2] [--clients 1,64,256,1000]
+//!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 2] [--clients 1,64,256,1000] [--bare]
 //!     scripts/bench etcd /usr/bin/etcd [the same]
 //!
 //! Each row is one load. Rates and costs are medians of the rounds. The ratio is this build's rate to the other one's,
@@ -10,6 +10,8 @@
 //! Costs are for each operation: the processor time of the leader and of a follower in microseconds, and the bytes that
 //! the leader has written to the disk.
 
+#[path = "against/bare.rs"]
+mod bare;
 mod support;
 
 use std::path::{Path, PathBuf};
@@ -19,8 +21,13 @@ use clap::Parser;
 use lograft::bench::{Load, Plan};
 use lograft::client::Client;
 
+use bare::BareClient;
 use support::etcd::Etcd;
 use support::{Cluster, Node, PROGRAM, cpu_ticks, leader, per_second, ready, rss_anon_mib, start, url_flags};
+
+/// The load takes as much processor time as the leader, so it has the allocator of `lograft bench`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser, Debug)]
 struct Arguments {
@@ -41,6 +48,9 @@ struct Arguments {
     /// Only these loads.
     #[arg(long, value_delimiter = ',', default_values_t = KINDS.map(|kind| kind.name.to_owned()))]
     kinds: Vec<String>,
+    /// Put the load on both builds with a client that takes less processor time than the library.
+    #[arg(long)]
+    bare: bool,
     /// Cargo adds this to the arguments of a benchmark.
     #[arg(long, hide = true)]
     bench: bool,
@@ -157,17 +167,20 @@ fn print_row(name: &str, clients: usize, turns: &[[Turn; 2]]) {
 async fn main() {
     let arguments = Arguments::parse();
     if arguments.other.ends_with("etcd") {
-        compare::<Etcd>(&arguments).await
+        assert!(!arguments.bare, "--bare is for two builds of Lograft");
+        compare::<Client, Etcd>(&arguments).await
+    } else if arguments.bare {
+        compare::<BareClient, BareClient>(&arguments).await
     } else {
-        compare::<Client>(&arguments).await
+        compare::<Client, Client>(&arguments).await
     }
 }
 
-/// `Other` speaks with the other program.
-async fn compare<Other: Node>(arguments: &Arguments) {
+/// `This` speaks with this build, and `Other` with the other program.
+async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
     let programs: [&Path; 2] = [&arguments.this, &arguments.other];
     let clusters = [start(programs[0], 24790, url_flags), start(programs[1], 24890, url_flags)];
-    fill::<Client>(&clusters[0]).await;
+    fill::<This>(&clusters[0]).await;
     fill::<Other>(&clusters[1]).await;
     println!("| load | clients | a second | ratio | p99, ms | leader, µs | follower, µs | bytes written |");
     println!("|---|---|---|---|---|---|---|---|");
@@ -175,7 +188,7 @@ async fn compare<Other: Node>(arguments: &Arguments) {
         for &clients in &arguments.clients {
             let mut turns = Vec::new();
             for _ in 0..arguments.rounds {
-                let this = turn::<Client>(&clusters[0], kind, clients, arguments.seconds).await;
+                let this = turn::<This>(&clusters[0], kind, clients, arguments.seconds).await;
                 let other = turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await;
                 turns.push([this, other]);
             }
