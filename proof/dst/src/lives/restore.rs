@@ -9,7 +9,7 @@ use lograft::client::{Client, Error, v1};
 use super::{Ledger, Life, WRITERS};
 use crate::cluster::DISK_STOPPED;
 use crate::faults::Fault;
-use crate::{Violation, read_all, require, retry, revision_of, set_request};
+use crate::{Violation, get_request, read_all, require, retry, revision_of, set_request};
 
 const BACKUP: &str = "/backup/taken.db";
 const LEASE: u64 = 7;
@@ -74,8 +74,9 @@ async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
 
 /// Checks that nothing fits the new life that a client remembers of the lost one, whose last response had this header.
 async fn remember_in_vain(client: Client, lost: v1::Header) -> Result<(), Violation> {
+    let present = retry(|| client.get(get_request("lost"))).await.header.unwrap_or_default().revision;
     // The second one is of a life that was restored before, and has drawn higher revisions.
-    for revision in [lost.revision, 1 << 50] {
+    for revision in [lost.revision, present + (1 << 32)] {
         let mut watch = client.watch(v1::WatchRequest {
             key: "lost".to_owned(),
             position: revision.to_string(),
