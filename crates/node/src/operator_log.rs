@@ -88,7 +88,8 @@ impl OperatorLog {
     /// Warns if this node keeps leading although it cannot write.
     pub(crate) fn check_fitness(&mut self, view: ClusterView<'_>, is_disk_full: bool) {
         let raft = view.raft;
-        let is_unfit = raft.is_leader() && !raft.can_write() && raft.handing_over_to().is_none();
+        let stays = raft.takes_proposals() && !raft.waits_to_hand_over();
+        let is_unfit = stays && !raft.can_write();
         if std::mem::replace(&mut self.is_unfit_leader, is_unfit) || !is_unfit {
             return;
         }

@@ -21,6 +21,12 @@ use super::{Halt, Raft, Role};
 /// first. It campaigns in the end because reads need a leader, even an unfit one.
 const PASSED_TIMEOUTS: u32 = 3;
 
+/// A leader whose flush is stuck hands over only if a successor stays better off for the election timeout divided by this.
+///
+/// Disks that are one stall together. But under load, a follower that has just flushed is stuck a little later than the leader,
+/// and says so only with its next response. And when the disk comes back, any of the flushes may end first.
+const OUTPACED_SHARE: u32 = 2;
+
 /// Leadership is being handed over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handover {
@@ -88,6 +94,11 @@ impl Fitness {
         self.passed_timeouts = 0;
     }
 
+    /// Whether anything but a slow flush keeps it from leading.
+    fn is_hindered(&self) -> bool {
+        self.full || self.leaving || self.loading
+    }
+
     pub(super) fn tick(&mut self, has_pending_writes: bool) {
         self.flushing_ticks = if has_pending_writes { self.flushing_ticks.saturating_add(1) } else { 0 };
     }
@@ -130,12 +141,18 @@ impl Raft {
 
     /// Whether its disk takes writes, it has its state, and it is not about to stop.
     pub(super) fn is_fit(&self) -> bool {
-        self.can_write() && !self.fitness.leaving && !self.fitness.loading
+        !self.is_stuck() && !self.fitness.is_hindered()
     }
 
     /// Whether a flush of this node has taken longer than an election timeout, and has not ended.
     pub fn is_stuck(&self) -> bool {
         self.fitness.flushing_ticks >= self.config.election_timeout_ticks
+    }
+
+    /// Whether this leader's flush is stuck, and it waits to see whether a successor stays better off.
+    pub fn waits_to_hand_over(&self) -> bool {
+        let ticks = 1..=self.config.election_timeout_ticks / OUTPACED_SHARE;
+        self.is_stuck() && self.as_leader().is_some_and(|leader| ticks.contains(&leader.outpaced_ticks))
     }
 
     /// Whether the election timeout that has run out leads to a campaign. Where nobody else has a vote, it always does.
@@ -250,7 +267,9 @@ impl Raft {
 
     /// Time passes for a leader: a handover may have taken too long, or this node may have to begin one.
     pub(super) fn tick_handover(&mut self, out: &mut Effects) {
+        let is_outpaced = self.is_stuck() && self.successor() != Err(HandoverRefusal::Nobody);
         let Role::Leader(leader) = &mut self.role else { return };
+        leader.outpaced_ticks = if is_outpaced { leader.outpaced_ticks.saturating_add(1) } else { 0 };
         leader.no_handover_ticks = leader.no_handover_ticks.saturating_sub(1);
         if let Some(handover) = &mut leader.handover {
             handover.left_ticks -= 1;
@@ -289,7 +308,8 @@ impl Raft {
     /// unless it has lost its vote: then it steps down.
     pub(super) fn hand_over_if_unable(&mut self, out: &mut Effects) {
         let Some(leader) = self.as_leader() else { return };
-        if leader.no_handover_ticks > 0 || self.can_lead() {
+        let is_outpaced = self.is_stuck() && leader.outpaced_ticks > 0 && !self.waits_to_hand_over();
+        if leader.no_handover_ticks > 0 || !(is_outpaced || self.fitness.is_hindered() || self.is_retired()) {
             return;
         }
         if self.is_retired() {

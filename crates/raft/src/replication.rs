@@ -29,6 +29,8 @@ pub(super) struct Leader {
     pub(super) handover: Option<Handover>,
     /// After giving up a handover, the leader begins no other one by itself for this many ticks.
     pub(super) no_handover_ticks: u32,
+    /// For how long its flush has been stuck while another node could take over.
+    pub(super) outpaced_ticks: u32,
 }
 
 impl Leader {
@@ -96,6 +98,7 @@ impl Raft {
             reads: Reads::default(),
             handover: None,
             no_handover_ticks: 0,
+            outpaced_ticks: 0,
         };
         leader.set_peers(self.config.id, self.log.configuration(), first_own, self.last_request_id);
         self.role = Role::Leader(leader);

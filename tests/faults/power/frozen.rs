@@ -73,6 +73,9 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     machines.bench.cluster.converge().await;
     let work = machines.work();
     let terms = machines.terms().await;
+    let warnings =
+        |machines: &Machines| machines.bench.cluster.nodes[leader].logged("nobody has taken over").len();
+    let warned_before = warnings(machines);
     let victims = match kind {
         Frozen::Follower => vec![others[0]],
         Frozen::Leader | Frozen::LeaderWithoutCredit => vec![leader],
@@ -99,7 +102,9 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     let (now_leader, _) = machines.roles().await;
     assert_eq!(now_leader != leader, kind.moves_leadership(), "{kind:?}: {now_leader} leads");
     let now_terms = machines.terms().await;
-    if !kind.moves_leadership() {
+    if kind.moves_leadership() {
+        assert_eq!(warnings(machines), warned_before, "a warning while it only waited to hand over");
+    } else {
         assert_eq!(now_terms, terms, "an election, although heartbeats need no disk");
     }
     victims.iter().for_each(|victim| machines.disks[*victim].thaw());

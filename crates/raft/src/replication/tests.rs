@@ -14,6 +14,7 @@ fn a_new_configuration_adds_and_drops_peers_and_keeps_what_is_known_of_the_other
         reads: Reads::default(),
         handover: None,
         no_handover_ticks: 0,
+        outpaced_ticks: 0,
     };
     leader.set_peers(id(1), &Configuration::new([1, 2, 3].map(id)), index(5), 7);
     leader.peers.get_mut(&id(3)).expect("a peer").heard(4, true, false);

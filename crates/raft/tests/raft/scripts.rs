@@ -103,6 +103,7 @@ scripts! {
     leadership_is_handed_to_nobody_unfit,
     a_leader_with_a_full_disk_hands_over,
     a_leader_whose_flush_is_stuck_hands_over,
+    a_leader_stays_if_all_disks_stall,
     a_follower_that_cannot_write_does_not_take_over,
     a_successor_that_declines_is_passed_over,
     section_6_a_voter_votes_for_a_candidate_that_it_does_not_know,

@@ -94,8 +94,15 @@ impl Cluster {
     /// Every committed entry is on the disks of a majority of the voters, in logs or files. While the members change,
     /// only voters that stay or come count: a leader whose final configuration is not committed yet needs no others.
     pub(crate) fn assert_nothing_committed_is_lost(&self) {
-        let newest = self.nodes.values().max_by_key(|node| node.raft.commit()).expect("there are nodes");
-        let (_, configuration) = newest.raft.configuration_at(newest.raft.commit()).expect("it is known");
+        // Not what a node knows to be committed: all may have forgotten that in a crash.
+        let is_committed =
+            |entry: &EntryId| self.committed.get(&entry.index).is_some_and(|it| it.entry_term == entry.term);
+        let committed = self.configurations.iter().filter(|(entry, _)| is_committed(entry));
+        let newest = committed.max_by_key(|(entry, _)| entry.index).map(|(_, configuration)| configuration);
+        let configuration = newest.unwrap_or_else(|| {
+            let founder = self.nodes.values().max_by_key(|node| node.raft.commit()).expect("there are nodes");
+            founder.raft.configuration_at(founder.raft.commit()).expect("it is known").1
+        });
         let voters = Configuration::new(configuration.incoming().iter().copied());
         for (&i, committed) in &self.committed {
             let entry = EntryId::new(committed.entry_term, i);
