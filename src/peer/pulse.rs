@@ -112,22 +112,25 @@ impl Pulse {
     async fn send(&self) -> Result<(), Status> {
         let channel = self.dialer.connect_once(&self.peer, &self.url, |endpoint| endpoint).await;
         let channel = channel.map_err(|error| Status::unavailable(wording::innermost(&error)))?;
+        let Envelope { cluster, from, to, incarnation } = self.envelope;
+        let pulse =
+            v1::PulseRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
         let (pulses, queue) = mpsc::channel(OPEN_PULSES);
+        // The first one goes with the call: a proxy may wait for a message before it passes anything on.
+        pulses.try_send(pulse).expect("the queue is empty");
         let silent = |_| Status::deadline_exceeded("the peer does not respond");
         let mut client = RaftClient::new(channel);
         let opened = timeout(self.silence, client.pulse(ReceiverStream::new(queue))).await;
         let mut echoes = opened.map_err(silent)??.into_inner();
-        let Envelope { cluster, from, to, incarnation } = self.envelope;
-        let pulse =
-            v1::PulseRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
-        let mut open = 0;
-        while pulses.send(pulse).await.is_ok() {
-            open += 1;
+        let mut open = 1;
+        loop {
             sleep(INTERVAL).await;
             if open == OPEN_PULSES {
                 let Some(_) = timeout(self.silence, echoes.message()).await.map_err(silent)?? else { break };
                 open -= 1;
             }
+            let Ok(()) = pulses.send(pulse).await else { break };
+            open += 1;
         }
         Ok(())
     }

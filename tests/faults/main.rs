@@ -28,6 +28,7 @@ mod history;
 mod holders;
 mod links;
 mod power;
+mod pulse;
 mod rounds;
 mod snapshots;
 mod sweep;
