@@ -345,7 +345,7 @@ pub const SETTINGS: &[Setting] = &[
         name: "snapshot-count",
         value_name: "ENTRIES",
         kind: Kind::Number,
-        default: Some("10000"),
+        default: Some("100000"),
         help: "The map is written to a database file after this many entries, once the log has grown by a quarter of the map (at least 16MiB); with 64MiB of log it is written anyway",
     },
     Setting {

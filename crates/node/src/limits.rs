@@ -128,7 +128,7 @@ impl Default for Limits {
             request_timeout_ms: 5000,
             max_lease_ttl_ms: 24 * 3_600_000,
             max_segment_bytes: 64 * MIB as u64,
-            snapshot_count: 10_000,
+            snapshot_count: 100_000,
             long_entry_keys: 5_000,
             max_leases: 200_000,
             watch_window_bytes: 24 * MIB,
