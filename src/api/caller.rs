@@ -412,7 +412,7 @@ impl Api {
         let ClientRequest::Write(mut command) = request else { return Err(ApiError::misfit()) };
         let mut is_again = false;
         loop {
-            let is_open = self.knows_rights.load(Ordering::Relaxed) && self.handle.feed().guard().is_none();
+            let is_open = matches!(self.known_rights(), Some(None));
             let sent = if is_open { command } else { Box::pin(self.signed(command, timeout)).await? };
             let request = ClientRequest::Write(sent.clone());
             // A leader sends a long response to its follower whether the client waits for it or not.
@@ -490,12 +490,17 @@ impl Api {
         &self,
         timeout: Option<Duration>,
     ) -> Result<Option<Arc<Access>>, RequestError> {
-        if self.knows_rights.load(Ordering::Relaxed) {
-            return Ok(self.handle.feed().guard());
+        if let Some(rights) = self.known_rights() {
+            return Ok(rights);
         }
         let confirmed = self.handle.request(ClientRequest::Barrier, timeout).await.map_err(no_leader)?;
         self.knows_rights.store(true, Ordering::Relaxed);
         Ok(confirmed.guard)
+    }
+
+    /// What [`Self::rights`] returns, if it need not wait.
+    fn known_rights(&self) -> Option<Option<Arc<Access>>> {
+        self.knows_rights.load(Ordering::Relaxed).then(|| self.handle.feed().guard())
     }
 
     /// Marks a command with its user, if rights are checked. What they forbid is refused here, and never replicated.

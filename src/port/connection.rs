@@ -19,22 +19,20 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::BoxError;
 use axum::http::header::{CONNECTION, DATE};
 use axum::http::{HeaderValue, Request, Response, Version};
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
-use http_body::Body;
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use hyper_util::service::TowerToHyperService;
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::io::InspectReader;
-use tonic::codegen::Service;
+use tonic::codegen::Service as _;
 use tracing::debug;
 
 use super::body::{IncomingBody, OutgoingBody, read_ahead};
@@ -204,7 +202,7 @@ async fn serve_stream(
     let stream = PacedStream::new(stream, Arc::clone(&budget));
     let is_client = port.audience == Audience::Clients;
     let bounded = BudgetedRoutes { port, remote, budget: Arc::clone(&budget), leaving: Arc::clone(&leaving) };
-    let routes = Handler::Routes(Arc::new(bounded));
+    let routes = Handler::Routes(Box::new(bounded));
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
@@ -297,33 +295,24 @@ fn serve_http(
     http: &Http,
     stream: Box<dyn Duplex>,
     served: Handler,
-) -> auto::Connection<'_, TokioIo<Box<dyn Duplex>>, TowerToHyperService<Handler>, TokioExecutor> {
-    http.serve_connection(TokioIo::new(stream), TowerToHyperService::new(served))
+) -> auto::Connection<'_, TokioIo<Box<dyn Duplex>>, Handler, TokioExecutor> {
+    http.serve_connection(TokioIo::new(stream), served)
 }
 
 /// What the requests of a connection get.
-#[derive(Clone)]
 enum Handler {
     /// What the port serves.
-    Routes(Arc<BudgetedRoutes>),
+    Routes(Box<BudgetedRoutes>),
     /// This error.
     Refusal(ApiError),
 }
 
-impl<B> Service<Request<B>> for Handler
-where
-    B: Body<Data = Bytes> + Send + Unpin + 'static,
-    B::Error: Into<BoxError>,
-{
+impl hyper::service::Service<Request<Incoming>> for Handler {
     type Response = Response<OutgoingBody>;
     type Error = Infallible;
     type Future = Responding;
 
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+    fn call(&self, request: Request<Incoming>) -> Responding {
         match self {
             Self::Routes(routes) => {
                 if let Err(error) = routes.port.admits(&request) {
@@ -374,11 +363,7 @@ struct BudgetedRoutes {
 }
 
 impl BudgetedRoutes {
-    fn respond<B>(&self, request: Request<B>, ticket: Arc<RequestTicket>) -> Responding
-    where
-        B: Body<Data = Bytes> + Send + Unpin + 'static,
-        B::Error: Into<BoxError>,
-    {
+    fn respond(&self, request: Request<Incoming>, ticket: Arc<RequestTicket>) -> Responding {
         let is_grpc = grpc::is_grpc(&request);
         let exchange = self.exchange(&request, is_grpc, Arc::clone(&ticket));
         let (mut head, body) = request.into_parts();

@@ -176,7 +176,7 @@ impl<S> Inner<S> {
             Turn::Own => {}
             Turn::Ended => return Poll::Pending,
             Turn::Next => {
-                // Only now have the requests begun that were read in the last turn.
+                // The requests that were read in the last turn have all begun by now.
                 self.is_crowded = requests * TURN_BYTES / TURN_REQUESTS >= self.read_bytes;
                 (self.read_bytes, self.begun, self.turn) = (0, begun, Turn::Own);
                 return Poll::Ready(());

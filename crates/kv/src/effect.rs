@@ -1,5 +1,7 @@
 //! What commands do: the outcomes that clients are told, and that the state keeps of requests with an id.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::{Deserialize, Serialize};
@@ -27,8 +29,8 @@ pub struct Outcome {
 pub enum Effect {
     /// A value was stored.
     Set {
-        /// The key's previous value.
-        prev: Option<VersionedValue>,
+        /// The key's previous value. It is shared, because hardly anybody looks at it.
+        prev: Option<Arc<VersionedValue>>,
     },
     /// The key was deleted, or did not exist.
     Deleted {

@@ -96,7 +96,7 @@ impl Watch {
             self.copy.clear();
         }
         for change in changes {
-            match &change.stored {
+            match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
             }

@@ -127,6 +127,10 @@ impl Command {
     /// If the bytes are not a known command. [`CommandError::Unknown`] takes precedence over errors in other fields:
     /// only a version that knows the command can judge them.
     pub fn decode(json: &[u8]) -> Result<Self, CommandError> {
+        decode_plain_set(json).map_or_else(|| Self::decode_any(json), Ok)
+    }
+
+    fn decode_any(json: &[u8]) -> Result<Self, CommandError> {
         // Without this check, the derived parser would also accept a JSON array of the fields' values.
         if json.iter().find(|byte| !byte.is_ascii_whitespace()) != Some(&b'{') {
             return Err(CommandError::Malformed { reason: "not a JSON object".to_owned() });
@@ -236,21 +240,26 @@ enum Form {
     Base64,
 }
 
-impl<'a> Field<'a> {
-    pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
+impl Form {
+    fn of(bytes: &[u8]) -> Self {
         // The branchless fold is vectorized; the table lookup below is not.
         let (has_escapes, all_bits) = bytes
             .iter()
             .fold((false, 0_u8), |(found, bits), byte| (found | needs_escape(*byte), bits | byte));
-        let form = if !all_bits.is_ascii() && std::str::from_utf8(bytes).is_err() {
-            Form::Base64
+        if !all_bits.is_ascii() && std::str::from_utf8(bytes).is_err() {
+            Self::Base64
         } else if !has_escapes {
-            Form::Plain
+            Self::Plain
         } else {
             let len = escaped_len(bytes);
-            if len > base64_len(bytes.len()) { Form::Base64 } else { Form::Escaped { len } }
-        };
-        Self { name, bytes, form }
+            if len > base64_len(bytes.len()) { Self::Base64 } else { Self::Escaped { len } }
+        }
+    }
+}
+
+impl<'a> Field<'a> {
+    pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
+        Self { name, bytes, form: Form::of(bytes) }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -284,7 +293,48 @@ impl<'a> Field<'a> {
     }
 }
 
-pub(super) const fn needs_escape(byte: u8) -> bool {
+/// The key of a SET, if it is spelled as [`Command::encode`] spells text without escapes.
+pub(super) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
+    take_key_of_set(&mut json)
+}
+
+fn take_key_of_set<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    skip(rest, br#"{"command":"SET","key":""#)?;
+    let key = take_text(rest).filter(|key| !key.is_empty())?;
+    skip(rest, br#"","#).map(|()| key)
+}
+
+/// Decodes the most frequent command: a SET of such text, with nothing else but the id of its request.
+fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
+    let key = take_key_of_set(&mut rest)?;
+    skip(&mut rest, br#""value":""#)?;
+    let value = take_text(&mut rest)?;
+    let request_id = match skip(&mut rest, br#"","request_id":""#) {
+        Some(()) => Some(std::str::from_utf8(take_text(&mut rest)?).ok()?),
+        None => None,
+    };
+    if rest != br#""}"# {
+        return None;
+    }
+    let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+    let set = Command::Set { key, value, if_mod_revision: None };
+    once(set, request_id.map(|id| Text(id.into())), None).ok()
+}
+
+/// Passes over these bytes, if they come next.
+pub(super) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
+    *rest = rest.strip_prefix(expected)?;
+    Some(())
+}
+
+/// Takes text up to the next quote. `None`: there is none, or the text has or needs an escape, or is not UTF-8.
+pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (text, after) = rest.split_at(memchr::memchr(b'"', rest)?);
+    *rest = after;
+    matches!(Form::of(text), Form::Plain).then_some(text)
+}
+
+const fn needs_escape(byte: u8) -> bool {
     byte < 0x20 || byte == b'"' || byte == b'\\'
 }
 

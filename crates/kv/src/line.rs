@@ -78,20 +78,6 @@ pub(crate) enum Place<K> {
     Pair(K),
 }
 
-impl Place<Key> {
-    pub(crate) fn borrowed(&self) -> Place<&[u8]> {
-        match self {
-            Self::Access => Place::Access,
-            Self::Forgotten => Place::Forgotten,
-            Self::Deletion(key) => Place::Deletion(key),
-            Self::Lease(id) => Place::Lease(*id),
-            Self::ForgottenRequests(user) => Place::ForgottenRequests(*user),
-            Self::Request(index) => Place::Request(*index),
-            Self::Pair(key) => Place::Pair(key),
-        }
-    }
-}
-
 impl Place<&[u8]> {
     pub(crate) fn owned(&self) -> Place<Key> {
         match *self {
@@ -107,6 +93,14 @@ impl Place<&[u8]> {
 }
 
 impl OwnedLine {
+    pub(crate) fn place(&self) -> Place<Key> {
+        match self {
+            // A long key is shared, not copied.
+            Self::Pair(key, _) => Place::Pair(key.clone()),
+            other => other.borrowed().place().owned(),
+        }
+    }
+
     pub(crate) fn borrowed(&self) -> BorrowedLine<'_> {
         match self {
             Self::Access(access) => Line::Access(access),

@@ -21,6 +21,7 @@
 //! large map takes as long as walking through it.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
 use std::iter::Sum;
 use std::ops::{Add, Bound, Sub};
 use std::slice;
@@ -160,13 +161,7 @@ impl<V> OrderedMap<V> {
 
     /// The value of a key.
     pub fn get(&self, key: &[u8]) -> Option<&V> {
-        let mut node = &*self.root;
-        loop {
-            match node {
-                Node::Inner(children) => node = &children[child_index(children, key)].1.node,
-                Node::Leaf(pairs) => return find(pairs, key).ok().map(|at| &pairs[at].1),
-            }
-        }
+        self.root.get(key)
     }
 
     /// The pairs from a key on, in bytewise order of the keys. Finds the first pair in O(log n).
@@ -223,6 +218,24 @@ impl<V> OrderedMap<V> {
 }
 
 impl<V: MapValue> OrderedMap<V> {
+    /// Brings into the processor's cache what searches for these keys will read.
+    ///
+    /// In a large map, a search waits for memory about ten times, one after the other. Here all searches go down together,
+    /// level by level. The reads of a level do not depend on each other, so the processor waits for many of them at once.
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut searches: Vec<_> = keys.map(|key| (key, &*self.root)).collect();
+        while let Some((_, Node::Inner(_))) = searches.first() {
+            for (key, node) in &mut searches {
+                let Node::Inner(children) = node else { unreachable!("all leaves are at the same depth") };
+                *node = &children[child_index(children, key)].1.node;
+            }
+            black_box(searches.iter().map(|(_, node)| node.slots()).sum::<usize>());
+            black_box(searches.iter().map(|(_, node)| node.key_bytes()).sum::<usize>());
+        }
+        let values: Vec<_> = searches.into_iter().filter_map(|(key, leaf)| leaf.get(key)).collect();
+        black_box(values.into_iter().map(|value| value.size_bytes()).sum::<usize>());
+    }
+
     /// What there is from a key on, up to but not including `end`; `None`: to the last key. O(log n).
     pub fn usage(&self, start: &[u8], end: Option<&[u8]>) -> Usage {
         if end.is_some_and(|end| end <= start) {
@@ -353,6 +366,24 @@ impl<V: Clone + MapValue> OrderedMap<V> {
 }
 
 impl<V> Node<V> {
+    fn get(&self, key: &[u8]) -> Option<&V> {
+        let mut node = self;
+        loop {
+            match node {
+                Self::Inner(children) => node = &children[child_index(children, key)].1.node,
+                Self::Leaf(pairs) => return find(pairs, key).ok().map(|at| &pairs[at].1),
+            }
+        }
+    }
+
+    /// The length of the keys of its slots.
+    fn key_bytes(&self) -> usize {
+        match self {
+            Self::Leaf(pairs) => pairs.iter().map(|(key, _)| key.len()).sum(),
+            Self::Inner(children) => children.iter().map(|(key, _)| key.len()).sum(),
+        }
+    }
+
     fn slots(&self) -> usize {
         match self {
             Self::Leaf(pairs) => pairs.len(),

@@ -47,7 +47,7 @@ use crate::window::Change;
 /// - A key is attached to a lease that exists, or to none.
 #[derive(Clone, Debug)]
 pub struct Store {
-    map: OrderedMap<Arc<StoredValue>>,
+    map: OrderedMap<StoredValue>,
     deletions: Deletions,
     leases: Leases,
     requests: Requests,
@@ -65,13 +65,14 @@ pub struct Store {
 }
 
 /// A key of the map and its value.
-pub(crate) type Pair = (Key, Arc<StoredValue>);
+pub(crate) type Pair = (Key, StoredValue);
 
 /// A value of the map. The hash and the length of the pair's line are kept so that replacing a value need not read
 /// the old one again.
 #[derive(Clone, Debug)]
 pub(crate) struct StoredValue {
-    versioned: VersionedValue,
+    /// Shared with clones of the map, and with the changes that watches are told.
+    versioned: Arc<VersionedValue>,
     line_bytes: u64,
     hash: u128,
 }
@@ -110,10 +111,10 @@ impl StoredValue {
 
     /// Like [`Self::new`], for a caller that knows the length of the pair's line.
     pub(crate) fn with_line(key: &[u8], versioned: VersionedValue, line_bytes: u64) -> Self {
-        Self { hash: pair_hash(key, &versioned), line_bytes, versioned }
+        Self { hash: pair_hash(key, &versioned), line_bytes, versioned: Arc::new(versioned) }
     }
 
-    pub(crate) const fn versioned(&self) -> &VersionedValue {
+    pub(crate) fn versioned(&self) -> &VersionedValue {
         &self.versioned
     }
 
@@ -232,7 +233,7 @@ impl Store {
 
     /// The value of a key, with its history.
     pub fn get(&self, key: &[u8]) -> Option<&VersionedValue> {
-        self.map.get(key).map(|stored| &stored.versioned)
+        self.map.get(key).map(StoredValue::versioned)
     }
 
     /// A lease, if it exists.

@@ -207,7 +207,7 @@ fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<
     let change = |key: &[u8], revision, stored: Option<&VersionedValue>| Change {
         revision,
         key: Bytes::copy_from_slice(key),
-        stored: stored.cloned(),
+        stored: stored.cloned().map(Arc::new),
         ..Change::default()
     };
     let mut present = store.changed_after(known, &range).peekable();

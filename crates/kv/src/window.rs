@@ -39,9 +39,9 @@ pub struct Change {
     /// The key.
     pub key: Bytes,
     /// What the key holds since then; `None`: it was deleted.
-    pub stored: Option<VersionedValue>,
+    pub stored: Option<Arc<VersionedValue>>,
     /// What it held before, if that is known.
-    pub prev: Option<VersionedValue>,
+    pub prev: Option<Arc<VersionedValue>>,
     /// The change as it is sent: made for the first who is told of it, and shared by all others.
     pub encoded: OnceLock<Bytes>,
 }
@@ -49,7 +49,8 @@ pub struct Change {
 impl Change {
     /// The bytes of its key and values.
     pub fn size_bytes(&self) -> usize {
-        let value = |stored: &Option<VersionedValue>| stored.as_ref().map_or(0, |stored| stored.value.len());
+        let value =
+            |stored: &Option<Arc<VersionedValue>>| stored.as_ref().map_or(0, |stored| stored.value.len());
         self.key.len() + value(&self.stored) + value(&self.prev)
     }
 

@@ -18,6 +18,11 @@ use crate::cache::EntryCache;
 use crate::halt::HaltReason;
 use crate::memberships::Memberships;
 
+/// The keys of so many entries are fetched from memory together.
+///
+/// 32: more than a processor waits for at once, and what they touch fits into its own cache.
+const PREFETCHED_ENTRIES: usize = 32;
+
 /// An entry that takes long to apply. Heartbeats must not wait for it.
 #[derive(Clone, Debug)]
 pub struct LongEntry {
@@ -187,9 +192,11 @@ impl Applier {
         (std::mem::replace(&mut self.recorded_commit, self.commit) < self.commit).then_some(self.commit)
     }
 
-    /// Whether a committed entry waits, and no other one is under way.
-    pub(crate) fn has_next(&self) -> bool {
-        self.loading.is_none() && self.long_entry.is_none() && self.store.applied() < self.commit
+    /// How many committed entries wait; 0 while another one is under way.
+    pub(crate) fn due(&self) -> usize {
+        let is_free = self.loading.is_none() && self.long_entry.is_none();
+        let due = self.commit.distance_from(self.store.applied()).filter(|_| is_free);
+        due.map_or(0, |due| usize::try_from(due).unwrap_or(usize::MAX))
     }
 
     /// Whether another thread applies an entry.
@@ -204,6 +211,18 @@ impl Applier {
             self.replay.pop_front();
         }
         self.replay.pop_front_if(|entry| entry.id.index == index).or_else(|| cache.get(index).cloned())
+    }
+
+    /// Prepares the map for the next few committed entries, as far as they are cached. Returns the last of them.
+    pub(crate) fn prefetch(&self, cache: &EntryCache) -> LogIndex {
+        let applied = self.store.applied();
+        let count = self.due().min(PREFETCHED_ENTRIES) as u64;
+        // A single search would only be made twice.
+        if count > 1 {
+            let entries = (1..=count).map_while(|ahead| cache.get(applied.plus(ahead)));
+            self.store.prefetch(entries.map(|entry| &*entry.payload));
+        }
+        applied.plus(count)
     }
 
     /// Asks the log for about `max_bytes` of the next entries.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use lograft_kv::{BlockCheck, Store, StoreBlock, StoreCheck, StoreLines};
+use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
 use lograft_storage::Os;
 use lograft_storage::database::{
     CheckLines, DatabaseBlock, DatabaseError, DatabaseFile, DatabaseHeader, DatabaseWriter, Lines, SnapshotId,
@@ -43,7 +43,7 @@ pub fn database_lines(mut lines: StoreLines) -> Lines {
 /// # Errors
 /// What is wrong with the file.
 pub fn load<O: Os>(file: &DatabaseFile<O>, threads: usize) -> Result<Store, DatabaseError> {
-    let blocks = read_blocks(file, threads, |block| block)?;
+    let blocks = read_blocks(file, threads, WITH_PAIRS)?;
     let header = file.header();
     let store = Store::assemble(blocks, header.last.index, header.revision);
     let store = store.map_err(|error| file.damaged(error.to_string()))?;
@@ -57,7 +57,7 @@ pub fn load<O: Os>(file: &DatabaseFile<O>, threads: usize) -> Result<Store, Data
 /// What is wrong with the file.
 pub fn verify<O: Os>(file: &DatabaseFile<O>, threads: usize) -> Result<(), DatabaseError> {
     let mut sums = StoreCheck::default();
-    for block in read_blocks(file, threads, BlockCheck::of)? {
+    for block in read_blocks(file, threads, WITHOUT_PAIRS)? {
         sums.add(block).map_err(|error| file.damaged(error.to_string()))?;
     }
     check_sums(file, sums)
@@ -72,9 +72,9 @@ pub fn database_writer<O: Os>(os: O, dir: &Path, header: DatabaseHeader, lines: 
     let (mut sums, mut number) = (StoreCheck::default(), 0);
     let check: CheckLines<O> = Box::new(move |file, block| {
         let Some(block) = block else { return check_sums(file, std::mem::take(&mut sums)) };
-        let block = parse(file, number, &block)?;
+        let block = parse(file, number, &block, WITHOUT_PAIRS)?;
         number += 1;
-        sums.add(BlockCheck::of(block)).map_err(|error| file.damaged(error.to_string()))
+        sums.add(block).map_err(|error| file.damaged(error.to_string()))
     });
     DatabaseWriter::new(os, dir, header, lines, check)
 }
@@ -99,13 +99,19 @@ fn check<O: Os>(file: &DatabaseFile<O>, keys: u64, state_hash: u128) -> Result<(
     Ok(())
 }
 
-/// Reads the blocks of a file on several threads, and passes each to `make`.
+/// Parses the lines of a block, and says how many keys they have.
+type Parser<T> = fn(&[u8]) -> Result<(u64, T), LineError>;
+
+const WITH_PAIRS: Parser<StoreBlock> = |lines| StoreBlock::parse(lines).map(|block| (block.keys(), block));
+const WITHOUT_PAIRS: Parser<BlockCheck> = |lines| BlockCheck::parse(lines).map(|block| (block.keys(), block));
+
+/// Reads and parses the blocks of a file on several threads.
 fn read_blocks<O: Os, T: Send>(
     file: &DatabaseFile<O>,
     threads: usize,
-    make: impl Fn(StoreBlock) -> T + Sync,
+    parser: Parser<T>,
 ) -> Result<Vec<T>, DatabaseError> {
-    let read = |number: usize| parse(file, number, &file.read_block(number)?).map(&make);
+    let read = |number: usize| parse(file, number, &file.read_block(number)?, parser);
     let blocks = file.blocks();
     if threads <= 1 || blocks == 1 {
         return (0..blocks).map(read).collect();
@@ -131,18 +137,18 @@ fn read_blocks<O: Os, T: Send>(
 }
 
 /// Parses the lines of the block with this number.
-fn parse<O: Os>(
+fn parse<O: Os, T>(
     file: &DatabaseFile<O>,
     number: usize,
     block: &DatabaseBlock,
-) -> Result<StoreBlock, DatabaseError> {
-    let parsed = StoreBlock::parse(&block.lines);
-    let parsed = parsed.map_err(|error| {
+    parser: Parser<T>,
+) -> Result<T, DatabaseError> {
+    let (keys, parsed) = parser(&block.lines).map_err(|error| {
         let reason = format!("block {number}: {error}");
         if error.is_newer() { file.newer(reason) } else { file.damaged(reason) }
     })?;
-    if parsed.len() as u64 != block.keys {
-        return Err(file.damaged(format!("block {number} has {} keys, not {}", parsed.len(), block.keys)));
+    if keys != block.keys {
+        return Err(file.damaged(format!("block {number} has {keys} keys, not {}", block.keys)));
     }
     Ok(parsed)
 }

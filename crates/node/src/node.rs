@@ -119,6 +119,15 @@ impl Node {
     ///
     /// After a turn with [`Effects::halt`] the node must not be used again.
     pub fn turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
+        let mut effects = self.begin_turn(events);
+        self.end_turn(&mut effects);
+        effects
+    }
+
+    /// The first part of [`Self::turn`]: everything up to applying. The caller may take [`Effects::writes`] out of the result,
+    /// so that the log flushes them while [`Self::end_turn`] applies earlier entries. If that halts, they are in the log as
+    /// after a crash: nothing has acknowledged them.
+    pub fn begin_turn(&mut self, events: impl IntoIterator<Item = Event>) -> Effects {
         let mut effects = Effects::default();
         let mut has_ticked = false;
         for event in events {
@@ -134,11 +143,19 @@ impl Node {
         self.update_fitness(&mut effects);
         self.dispatch(&mut effects);
         self.operator_log.check_handover(view!(self));
-        self.apply_committed(&mut effects);
+        effects
+    }
+
+    /// The rest of the turn that [`Self::begin_turn`] has returned these effects for.
+    pub fn end_turn(&mut self, effects: &mut Effects) {
+        if effects.halt.is_some() {
+            return;
+        }
+        self.apply_committed(effects);
         self.cache.release(self.applied().min(self.raft.replicated_index()));
-        self.end_changes(&mut effects);
-        self.check_removal(&mut effects);
-        self.advance_snapshots(&mut effects);
+        self.end_changes(effects);
+        self.check_removal(effects);
+        self.advance_snapshots(effects);
         effects.peers = self.peers.changed_links(
             &self.config,
             &self.memberships,
@@ -146,7 +163,6 @@ impl Node {
             self.raft.leader(),
         );
         effects.wanted_credit_bytes = self.credit.take_wish();
-        effects
     }
 
     fn on_event(&mut self, event: Event, effects: &mut Effects) {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use lograft_kv::{RequestMark, Selection};
 use lograft_raft::ReadId;
-use lograft_types::{EntryId, LeaseId, LogIndex, MemberChange, NodeId, Term};
+use lograft_types::{EntryId, LeaseId, LogIndex, MemberChange, NodeId};
 use slab::Slab;
 
 use crate::event::{ForwardId, ForwardToken};
@@ -155,10 +155,11 @@ pub(crate) struct Clock {
 pub(crate) struct Pending {
     clock: Clock,
     requests: Slab<Waiter>,
-    deadlines: BTreeSet<(u64, WaiterId)>,
+    /// No request times out before this tick. Hardly any ever does, so they are not kept in that order.
+    next_deadline_tick: u64,
     parked: BTreeMap<Kind, BTreeSet<WaiterId>>,
     delayed: BTreeSet<WaiterId>,
-    proposed: BTreeMap<LogIndex, Vec<(Term, WaiterId)>>,
+    proposed: BTreeSet<(LogIndex, WaiterId)>,
     forwarded: BTreeMap<ForwardId, ForwardedFor>,
     confirming: BTreeMap<ReadId, BTreeSet<WaiterId>>,
     applying: BTreeMap<LogIndex, BTreeSet<WaiterId>>,
@@ -174,10 +175,10 @@ impl Pending {
         Self {
             clock: Clock { now: 0, tick_ms },
             requests: Slab::new(),
-            deadlines: BTreeSet::new(),
+            next_deadline_tick: u64::MAX,
             parked: BTreeMap::new(),
             delayed: BTreeSet::new(),
-            proposed: BTreeMap::new(),
+            proposed: BTreeSet::new(),
             forwarded: BTreeMap::new(),
             confirming: BTreeMap::new(),
             applying: BTreeMap::new(),
@@ -211,7 +212,7 @@ impl Pending {
         self.next_waiter += 1;
         let deadline_tick = self.clock.now + timeout_ms.div_ceil(self.clock.tick_ms).max(1);
         self.requests.insert(Waiter { operation, stage, timeout_ms, deadline_tick, id });
-        self.deadlines.insert((deadline_tick, id));
+        self.next_deadline_tick = self.next_deadline_tick.min(deadline_tick);
         id
     }
 
@@ -222,13 +223,12 @@ impl Pending {
             let kind = self.set_stage(id, Stage::Parked);
             self.parked.entry(kind).or_default().insert(id);
         }
-        let mut over = Vec::new();
-        while let Some((deadline, id)) = self.deadlines.first().copied() {
-            if deadline > self.clock.now {
-                break;
-            }
-            over.push(self.finish(id).expect("each deadline belongs to a request that waits"));
+        let now = self.clock.now;
+        if now < self.next_deadline_tick {
+            return Vec::new();
         }
+        let over = self.finish_all(|waiter| waiter.deadline_tick <= now);
+        self.next_deadline_tick = self.all().map(|waiter| waiter.deadline_tick).min().unwrap_or(u64::MAX);
         over
     }
 
@@ -236,16 +236,10 @@ impl Pending {
     pub(crate) fn finish(&mut self, id: WaiterId) -> Option<Waiter> {
         self.get(id)?;
         let waiter = self.requests.remove(id.slot);
-        self.deadlines.remove(&(waiter.deadline_tick, id));
         match waiter.stage {
             Stage::Parked => forget(&mut self.parked, waiter.operation.kind(), |waiters| remove(waiters, id)),
             Stage::Delayed => drop(self.delayed.remove(&id)),
-            Stage::Proposed(entry) => {
-                forget(&mut self.proposed, entry.index, |waiters| {
-                    waiters.retain(|(_, waiter)| *waiter != id);
-                    waiters.is_empty()
-                });
-            }
+            Stage::Proposed(entry) => drop(self.proposed.remove(&(entry.index, id))),
             Stage::Forwarded(forward) => forget(&mut self.forwarded, forward, |purpose| match purpose {
                 ForwardedFor::Write(_) | ForwardedFor::Control(_) => true,
                 ForwardedFor::Reads(waiters) => remove(waiters, id),
@@ -304,22 +298,17 @@ impl Pending {
     /// A parked write became this entry.
     pub(crate) fn proposed(&mut self, id: WaiterId, entry: EntryId) {
         self.unpark(id, Stage::Proposed(entry));
-        self.proposed.entry(entry.index).or_default().push((entry.term, id));
+        self.proposed.insert((entry.index, id));
     }
 
-    /// The requests that wait for this index, each with the term in which it was proposed.
-    pub(crate) fn take_proposed(&mut self, index: LogIndex) -> Vec<(Term, WaiterId)> {
-        self.proposed.remove(&index).unwrap_or_default()
-    }
-
-    /// Takes a request that waits for this index or a lower one out of its list.
-    pub(crate) fn take_proposed_through(&mut self, index: LogIndex) -> Option<WaiterId> {
-        let mut first = self.proposed.first_entry().filter(|entry| *entry.key() <= index)?;
-        let waiter = first.get_mut().pop().map(|(_, waiter)| waiter);
-        if first.get().is_empty() {
-            first.remove();
+    /// Takes a request that waits for this index or a lower one out of its list. Returns it with the entry that it proposed.
+    pub(crate) fn take_proposed_through(&mut self, index: LogIndex) -> Option<(WaiterId, EntryId)> {
+        self.proposed.first().filter(|(proposed, _)| *proposed <= index)?;
+        let (_, id) = self.proposed.pop_first()?;
+        match self.requests[id.slot].stage {
+            Stage::Proposed(entry) => Some((id, entry)),
+            stage => unreachable!("it is in the list of another stage than {stage:?}"),
         }
-        waiter
     }
 
     /// Milliseconds since the node started.
@@ -430,7 +419,6 @@ impl Pending {
         let Self {
             clock: _,
             requests,
-            deadlines,
             parked,
             delayed,
             proposed,
@@ -441,7 +429,7 @@ impl Pending {
             changing,
             ..
         } = self;
-        let requests_idle = requests.is_empty() && deadlines.is_empty() && delayed.is_empty();
+        let requests_idle = requests.is_empty() && delayed.is_empty();
         let indexes_idle = proposed.is_empty() && applying.is_empty();
         let others_idle = forwarded.is_empty() && confirming.is_empty();
         let others_idle = others_idle && handing_over.is_empty() && changing.is_empty();
@@ -480,6 +468,21 @@ fn remove(waiters: &mut BTreeSet<WaiterId>, id: WaiterId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_request_times_out_at_its_own_tick_whatever_came_before_it() {
+        let mut pending = Pending::new(10);
+        let read = || Operation::Read { read: Read::Barrier, token: ClientToken(1) };
+        let answered = pending.insert(read(), Stage::Parked, 10);
+        for timeout_ms in [50, 20, 50, 30] {
+            pending.park(read(), timeout_ms);
+        }
+        pending.finish(answered);
+        let over: Vec<_> = (1..=6).map(|_| pending.tick().len()).collect();
+        assert_eq!(over, [0, 1, 1, 0, 2, 0]);
+        pending.park(read(), 10);
+        assert_eq!(pending.tick().len(), 1);
+    }
 
     #[test]
     fn the_id_of_a_request_that_was_answered_does_not_find_the_next_one_in_its_slot() {

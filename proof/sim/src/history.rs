@@ -39,13 +39,15 @@ pub(super) enum Deed {
 
 /// What a write did to each key, by its response. The operations of a transaction ask for what was there before.
 pub(super) fn deeds(command: &Command, effect: &Effect) -> Vec<(Bytes, Deed)> {
-    let swap = |key: &Bytes, prev: &Option<VersionedValue>, to| {
-        vec![(key.clone(), Deed::Swap { from: prev.as_ref().map(|prev| prev.value.clone()), to })]
+    let swap = |key: &Bytes, prev: Option<&VersionedValue>, to| {
+        vec![(key.clone(), Deed::Swap { from: prev.map(|prev| prev.value.clone()), to })]
     };
     match (command, effect) {
         (Command::Once(_, command) | Command::By(_, command), effect) => deeds(command, effect),
-        (Command::Set { key, value, .. }, Effect::Set { prev }) => swap(key, prev, Some(value.clone())),
-        (Command::Delete { key, .. }, Effect::Deleted { prev }) => swap(key, prev, None),
+        (Command::Set { key, value, .. }, Effect::Set { prev }) => {
+            swap(key, prev.as_deref(), Some(value.clone()))
+        }
+        (Command::Delete { key, .. }, Effect::Deleted { prev }) => swap(key, prev.as_ref(), None),
         (Command::Txn(txn), Effect::Txn(effect)) => deeds_of_txn(txn, effect),
         // Its condition did not hold. A response to something else is found elsewhere.
         _ => Vec::new(),

@@ -333,7 +333,9 @@ impl<'m> Trial<'m> {
             {
                 Effect::ConditionFailed { found: mod_revision(self.get(key).as_ref()) }
             }
-            Command::Set { key, value, .. } => Effect::Set { prev: self.set(key, value, Attachment::None) },
+            Command::Set { key, value, .. } => {
+                Effect::Set { prev: self.set(key, value, Attachment::None).map(Into::into) }
+            }
             Command::Delete { key, .. } => Effect::Deleted { prev: self.delete(key) },
             Command::Txn(txn) => match txn.if_lease.filter(|lease| !self.model.leases.contains_key(lease)) {
                 Some(lease) => Effect::Refused(Refusal::NoLease(lease)),

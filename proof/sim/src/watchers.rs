@@ -144,7 +144,7 @@ impl Client {
             let heard = self.heard.insert(change.key.clone(), change.revision).unwrap_or_default();
             let is_news = heard < change.revision || news.is_difference && heard == change.revision;
             ensure!(is_news, "{change:?} was told to someone who had heard of revision {heard}");
-            match &change.stored {
+            match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
             }
@@ -195,8 +195,10 @@ impl Served {
         let goes_on = newest >= before.newest && (news.starts_over || complete >= before.complete);
         ensure!(goes_on, "progress went back from {before}: {news:?}");
         if news.is_difference {
-            let wrong =
-                news.changes.iter().find(|change| change.stored.as_ref() != model.get(&change.key, present));
+            let wrong = news
+                .changes
+                .iter()
+                .find(|change| change.stored.as_deref() != model.get(&change.key, present));
             ensure!(wrong.is_none(), "a difference tells what is not there at {present}: {wrong:?}");
             return Ok(());
         }
@@ -204,7 +206,7 @@ impl Served {
         let mut told: Vec<_> = news
             .changes
             .iter()
-            .map(|change| (change.revision, &change.key, change.stored.as_ref()))
+            .map(|change| (change.revision, &change.key, change.stored.as_deref()))
             .collect();
         told.sort_by_key(|(revision, key, _)| (*revision, *key));
         let expected = model.changes(self.watcher.range(), before.complete, complete);

@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn only_an_older_member_gets_the_previous_value_without_asking() {
         let prev = Some(VersionedValue { value: vec![7; 1000].into(), ..VersionedValue::default() });
-        let (set, deleted) = (Effect::Set { prev: prev.clone() }, Effect::Deleted { prev });
+        let (set, deleted) = (Effect::Set { prev: prev.clone().map(Into::into) }, Effect::Deleted { prev });
         assert_eq!(sent(set.clone(), level::OUTCOME).0, Effect::Set { prev: None });
         let existed = Effect::Deleted { prev: Some(VersionedValue::default()) };
         assert_eq!(sent(deleted.clone(), level::OUTCOME).0, existed);

@@ -3,6 +3,8 @@
 //! Caveat: this form never changes. A new [`Effect`] comes with a new level, so no such member ever hears of it: send it as
 //! `Noted` here. The module goes when clusters cannot be upgraded from those levels any more.
 
+use std::sync::Arc;
+
 use lograft_kv::{Effect, KeyValue, OpEffect, Page, Refusal, TxnEffect, VersionedValue};
 use lograft_types::{LeaseId, Revision};
 
@@ -13,7 +15,7 @@ pub(super) fn effect_to_wire(effect: Effect) -> v1::Applied {
     match effect {
         Effect::Set { prev } => {
             wire.effect = v1::applied::Effect::Set.into();
-            wire.prev = prev.map(versioned_to_wire);
+            wire.prev = prev.map(Arc::unwrap_or_clone).map(versioned_to_wire);
         }
         Effect::Deleted { prev } => {
             wire.effect = v1::applied::Effect::Deleted.into();
@@ -117,7 +119,7 @@ fn versioned_to_wire(stored: VersionedValue) -> v1::Versioned {
 pub(super) fn effect_from_wire(applied: v1::Applied) -> Option<Effect> {
     let prev = applied.prev.map(versioned_from_wire);
     Some(match v1::applied::Effect::try_from(applied.effect) {
-        Ok(v1::applied::Effect::Set) => Effect::Set { prev },
+        Ok(v1::applied::Effect::Set) => Effect::Set { prev: prev.map(Arc::new) },
         Ok(v1::applied::Effect::Deleted) => Effect::Deleted { prev },
         Ok(v1::applied::Effect::ConditionFailed) => {
             Effect::ConditionFailed { found: Revision::new(applied.found_mod_revision) }

@@ -224,7 +224,35 @@ fn commands() -> impl Strategy<Value = Command> {
     ]
 }
 
+/// A SET as it is usually spelled, with pieces in it that end or break its strings.
+fn almost_plain_sets() -> impl Strategy<Value = Vec<u8>> {
+    let pieces: [&[u8]; 9] =
+        [b"a", "é".as_bytes(), b"\xc3", b"\"", b"\\", b"\\n", b"\n", b"\"}", b"\",\"value\":\""];
+    let piece = prop_oneof![8 => Just(&b"text"[..]), 1 => prop::sample::select(pieces.to_vec())];
+    let text = prop::collection::vec(piece, 0..4).prop_map(|pieces| pieces.concat());
+    (text.clone(), text.clone(), prop::option::of(text)).prop_map(|(key, value, id)| {
+        let id = id.map_or_else(Vec::new, |id| [&br#"","request_id":""#[..], &id].concat());
+        [&br#"{"command":"SET","key":""#[..], &key, br#"","value":""#, &value, &id, br#""}"#].concat()
+    })
+}
+
+#[test]
+fn the_usual_sets_take_the_short_way() {
+    let plain = set("é".as_bytes(), b"", None);
+    let marked = Command::Once(Once { id: "7".to_owned(), issued: None }, Box::new(plain.clone()));
+    for command in [plain, marked] {
+        assert_eq!(plain_key_of_set(&command.encode()), Some("é".as_bytes()));
+        assert_eq!(decode_plain_set(&command.encode()), Some(command));
+    }
+}
+
 proptest! {
+    /// Nodes of an older version know only the long way.
+    #[test]
+    fn the_short_way_decodes_nothing_differently(json in almost_plain_sets()) {
+        prop_assert_eq!(Command::decode(&json), Command::decode_any(&json));
+    }
+
     /// A command survives its encoding, and the encoding is never longer than promised.
     #[test]
     fn round_trip(command in commands()) {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use super::{Line, NEVER, OwnedLine};
 use crate::access::Access;
 use crate::effect::VersionedValue;
-use crate::json::{Text, needs_escape};
+use crate::json::{Text, skip, take_text};
 use crate::key::Key;
 use crate::lease::{Label, Lease};
 
@@ -122,27 +122,6 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
     }
     let value = Bytes::copy_from_slice(value);
     Some((Line::Pair(Key::from(key), numbers.of(value)), lines.len() - rest.len()))
-}
-
-fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
-    *rest = rest.strip_prefix(expected)?;
-    Some(())
-}
-
-/// Takes text up to the first byte that would need an escape.
-fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let mut length = 0;
-    // Most chunks are text. The branchless fold over a chunk is vectorized; the search in it is not.
-    for chunk in rest.chunks(32) {
-        if chunk.iter().fold(false, |found, byte| found | needs_escape(*byte)) {
-            length += chunk.iter().take_while(|byte| !needs_escape(**byte)).count();
-            break;
-        }
-        length += chunk.len();
-    }
-    let (text, after) = rest.split_at(length);
-    *rest = after;
-    std::str::from_utf8(text).ok().map(str::as_bytes)
 }
 
 /// Takes a number as [`Line::append_to`] writes it.

@@ -209,3 +209,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn prefetching_takes_any_keys_in_a_map_of_any_depth() {
+    let mut map = OrderedMap::default();
+    for number in 1..=1000_u64 {
+        let key = number.to_be_bytes();
+        map.prefetch([&[][..], &key, &(number - 1).to_be_bytes(), &[255; 40]].into_iter());
+        map.prefetch(std::iter::empty());
+        assert_eq!(map.insert(&key, number), None);
+    }
+}

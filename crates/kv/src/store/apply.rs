@@ -17,6 +17,7 @@ use super::{Store, StoredValue};
 use crate::access::owner_id;
 use crate::command::{Command, CommandError, Once, Signer};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
+use crate::json::plain_key_of_set;
 use crate::lease::{Attachment, Lease};
 use crate::requests::OtherRequest;
 use crate::selection::KeyRange;
@@ -38,7 +39,7 @@ impl StoredValue {
     fn after(
         before: Option<&Self>,
         key: &[u8],
-        value: Option<&Bytes>,
+        value: Option<Bytes>,
         lease: Attachment,
         next: Revision,
     ) -> Self {
@@ -53,7 +54,7 @@ impl StoredValue {
         let versioned = |value| VersionedValue { value, create_revision, mod_revision: next, version, lease };
         match (value, before) {
             // The command was just decoded, so its value is no slice of a larger buffer.
-            (Some(value), _) => Self::new(key, versioned(value.clone())),
+            (Some(value), _) => Self::new(key, versioned(value)),
             (None, Some(before)) => before.keeping_value(key, versioned(before.versioned.value.clone())),
             (None, None) => Self::new(key, versioned(Bytes::new())),
         }
@@ -73,20 +74,28 @@ impl Store {
         self.advance(index);
         self.changes.clear();
         self.touched_keys = 0;
-        let (signer, command) = command.by();
-        let user = signer.map(Signer::user);
+        let (signer, command) = match command {
+            Command::By(signer, command) => (Some(signer), *command),
+            command => (None, command),
+        };
+        let (signer, user) = (signer.as_ref(), signer.as_ref().map(Signer::user));
         let (once, command) = match command {
-            Command::Once(once, command) => (Some(once), &**command),
+            Command::Once(once, command) => (Some(once), *command),
             command => (None, command),
         };
         // First of all: what an earlier request did is nothing for those who have lost the right.
-        if let Some(refusal) = self.forbids(signer, command) {
+        if let Some(refusal) = self.forbids(signer, &command) {
             return Ok(Outcome { revision: self.revision, effect: Effect::Refused(refusal) });
         }
         Ok(match once {
-            Some(once) => self.carry_out_once(index, user, once, command, once.digest(signer, payload)),
+            Some(once) => self.carry_out_once(index, user, &once, command, once.digest(signer, payload)),
             None => self.carry_out(index, user, command),
         })
+    }
+
+    /// Makes it cheaper to apply these entries next. It pays for a few dozen at a time, and changes nothing.
+    pub fn prefetch<'p>(&self, payloads: impl Iterator<Item = &'p [u8]>) {
+        self.map.prefetch(payloads.filter_map(plain_key_of_set));
     }
 
     /// Applies a command.
@@ -98,38 +107,38 @@ impl Store {
     }
 
     /// Carries out a command, unless that goes beyond a quota of its user.
-    fn carry_out(&mut self, index: LogIndex, user: Option<&str>, command: &Command) -> Outcome {
+    fn carry_out(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let next = self.revision.next();
         let effect = match command {
             Command::Set { key, value, if_mod_revision } => {
-                match self.other_revision(key, *if_mod_revision) {
+                match self.other_revision(&key, if_mod_revision) {
                     Some(found) => Effect::ConditionFailed { found },
-                    None => match self.refuses_growth(user, |_| Growth::of_set(key, value.len())) {
+                    None => match self.refuses_growth(user, |_| Growth::of_set(&key, value.len())) {
                         Some(refusal) => Effect::Refused(refusal),
                         None => Effect::Set { prev: self.set(key, Some(value), Attachment::None, next) },
                     },
                 }
             }
-            Command::Delete { key, if_mod_revision } => match self.other_revision(key, *if_mod_revision) {
+            Command::Delete { key, if_mod_revision } => match self.other_revision(&key, if_mod_revision) {
                 Some(found) => Effect::ConditionFailed { found },
-                None => Effect::Deleted { prev: self.delete(key, next) },
+                None => Effect::Deleted { prev: self.delete(&key, next).map(Arc::unwrap_or_clone) },
             },
-            Command::Txn(txn) => self.run_txn(user, txn, next),
+            Command::Txn(txn) => self.run_txn(user, &txn, next),
             Command::Forget { through } => {
-                if *command != Command::NOTHING {
+                if command != Command::NOTHING {
                     mark!(DeletionsForgotten);
                 }
-                self.deletions.forget((*through).min(self.revision));
+                self.deletions.forget(through.min(self.revision));
                 Effect::Noted
             }
             Command::Bump { revision } => {
-                self.revision = self.revision.max(*revision);
+                self.revision = self.revision.max(revision);
                 // Whoever asks what has changed since an earlier revision may mean another history.
                 self.deletions.begin(self.revision);
                 self.deletions.forget(self.revision);
                 Effect::Noted
             }
-            &Command::Grant { lease, ttl_ms, ref label } => {
+            Command::Grant { lease, ttl_ms, label } => {
                 if self.lease(lease).is_some() {
                     Effect::Refused(Refusal::LeaseExists(lease))
                 } else if let Some(refusal) = self.refuses_growth(user, |_| Growth::of_lease()) {
@@ -137,13 +146,13 @@ impl Store {
                 } else {
                     let is_owned = self.has_owners() && self.guard().is_some();
                     let owner = user.filter(|_| is_owned).map_or(0, owner_id);
-                    let label = label.clone().map(Arc::new);
+                    let label = label.map(Arc::new);
                     let granted = Lease { granted: index, ttl_ms, left_ms: ttl_ms, owner, label };
                     self.leases.put(lease, granted);
                     Effect::Granted { lease }
                 }
             }
-            &Command::Revoke { lease, granted } => self.revoke(lease, granted, next),
+            Command::Revoke { lease, granted } => self.revoke(lease, granted, next),
             Command::Checkpoint(checkpoints) => {
                 for checkpoint in checkpoints {
                     if let Some(lease) = self.lease(checkpoint.lease).cloned()
@@ -155,7 +164,7 @@ impl Store {
                 }
                 Effect::Noted
             }
-            Command::Access(change) => match self.guard.changed(change) {
+            Command::Access(change) => match self.guard.changed(&change) {
                 Ok(guard) => {
                     self.guard = guard;
                     Effect::Noted
@@ -189,7 +198,7 @@ impl Store {
         index: LogIndex,
         user: Option<&str>,
         once: &Once,
-        command: &Command,
+        command: Command,
         digest: u64,
     ) -> Outcome {
         let revision = self.revision;
@@ -273,13 +282,18 @@ impl Store {
         for operation in operations {
             effects.push(match operation {
                 Op::Set { key, value, lease, prev_kv } => {
-                    let prev = self.set(key, value.as_ref(), *lease, next);
-                    OpEffect::Set { prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
+                    let prev = self.set(key.clone(), value.clone(), *lease, next);
+                    OpEffect::Set {
+                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).of(key)),
+                    }
                 }
                 Op::Delete { key, prev_kv } => {
                     let prev = self.delete(key, next);
                     let existed = prev.is_some();
-                    OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
+                    OpEffect::Deleted {
+                        existed,
+                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).of(key)),
+                    }
                 }
                 Op::DeleteRange { range, prev_kv } => self.delete_range(range, *prev_kv, next),
                 Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.of(key))),
@@ -325,45 +339,49 @@ impl Store {
     /// Sets a key. The lease must exist. Without a value, the key keeps its own.
     fn set(
         &mut self,
-        key: &Bytes,
-        value: Option<&Bytes>,
+        key: Bytes,
+        value: Option<Bytes>,
         lease: Attachment,
         next: Revision,
-    ) -> Option<VersionedValue> {
+    ) -> Option<Arc<VersionedValue>> {
         self.revision = next;
         let mut versioned = None;
-        let prev = self.map.update(key, |before| {
-            let stored = StoredValue::after(before.map(Arc::as_ref), key, value, lease, next);
+        let prev = self.map.update(&key, |before| {
+            let stored = StoredValue::after(before, &key, value, lease, next);
             self.hash_sum = self.hash_sum.wrapping_add(stored.hash);
             self.size_bytes += stored.line_bytes;
-            versioned = Some(stored.versioned.clone());
-            Arc::new(stored)
+            versioned = Some(Arc::clone(&stored.versioned));
+            stored
         });
         let versioned = versioned.expect("the map makes the value");
         let prev = prev.map(|prev| self.retire(prev));
         // The hash of a long value takes as long as many small keys.
         self.touched_keys += versioned.value.len() / HASHED_BYTES;
-        self.leases.move_key(key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
+        self.leases.move_key(&key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
         if prev.is_none() {
-            self.deletions.revive(key);
+            self.deletions.revive(&key);
         }
         self.changed(key, Some(versioned), prev.clone());
         prev
     }
 
-    fn delete(&mut self, key: &[u8], next: Revision) -> Option<VersionedValue> {
+    fn delete(&mut self, key: &[u8], next: Revision) -> Option<Arc<VersionedValue>> {
         let prev = self.map.remove(key)?;
         self.revision = next;
         self.deletions.remember(key, next);
         let prev = self.retire(prev);
         self.leases.move_key(key, prev.lease, LeaseId::NONE);
-        self.changed(key, None, Some(prev.clone()));
+        self.changed(Bytes::copy_from_slice(key), None, Some(Arc::clone(&prev)));
         Some(prev)
     }
 
-    fn changed(&mut self, key: &[u8], stored: Option<VersionedValue>, prev: Option<VersionedValue>) {
-        let (revision, key) = (self.revision, Bytes::copy_from_slice(key));
-        self.changes.push(Change { revision, key, stored, prev, ..Change::default() });
+    fn changed(
+        &mut self,
+        key: Bytes,
+        stored: Option<Arc<VersionedValue>>,
+        prev: Option<Arc<VersionedValue>>,
+    ) {
+        self.changes.push(Change { revision: self.revision, key, stored, prev, ..Change::default() });
     }
 
     fn delete_range(&mut self, range: &KeyRange, prev_kv: bool, next: Revision) -> OpEffect {
@@ -373,7 +391,7 @@ impl Store {
         for key in keys {
             let stored = self.delete(&key, next).expect("it was in the range");
             if prev_kv {
-                prev.push(KeyValue { key, stored });
+                prev.push(KeyValue { key, stored: Arc::unwrap_or_clone(stored) });
             }
         }
         OpEffect::RangeDeleted { deleted, prev }
@@ -393,9 +411,9 @@ impl Store {
     }
 
     /// Subtracts a pair that left the map from the sums.
-    fn retire(&mut self, stored: Arc<StoredValue>) -> VersionedValue {
+    fn retire(&mut self, stored: StoredValue) -> Arc<VersionedValue> {
         self.size_bytes -= stored.line_bytes;
         self.hash_sum = self.hash_sum.wrapping_sub(stored.hash);
-        Arc::unwrap_or_clone(stored).versioned
+        stored.versioned
     }
 }

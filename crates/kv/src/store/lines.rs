@@ -24,8 +24,8 @@
 //!
 //! Caveat: the sizes of keys and values are not limited here.
 
+use std::hint::black_box;
 use std::ops::Bound;
-use std::sync::Arc;
 
 use lograft_types::{LeaseId, LogIndex, Revision};
 
@@ -39,6 +39,9 @@ use crate::requests::MAX_REQUESTS;
 
 /// [`StoreLines::next`] stops after the line that brings its output to this many bytes.
 const FILL_BYTES: usize = 64 << 10;
+
+/// The values of so many lines are fetched from memory together.
+const PREFETCHED_LINES: usize = 32;
 
 /// The lines of a store as it was when [`Store::lines`] was called, a chunk at a time.
 #[derive(Clone, Debug)]
@@ -57,15 +60,26 @@ impl StoreLines {
     /// Appends lines up to the one that brings them to this many bytes.
     fn portion(&mut self, bytes: usize, out: &mut Vec<u8>) -> u64 {
         let full = out.len() + bytes;
+        // Room for the last line, too, if it is a usual one.
+        out.reserve(bytes + bytes / 8);
         let (mut count, mut last) = (0, None);
-        for line in self.rest() {
-            line.append_to(out);
-            count += 1;
-            last = Some(line.place());
-            if out.len() >= full {
+        let (mut rest, mut group) = (self.rest(), Vec::with_capacity(PREFETCHED_LINES));
+        'portion: loop {
+            group.extend(rest.by_ref().take(PREFETCHED_LINES));
+            if group.is_empty() {
                 break;
             }
+            prefetch(&group);
+            for line in group.drain(..) {
+                line.append_to(out);
+                count += 1;
+                last = Some(line.place());
+                if out.len() >= full {
+                    break 'portion;
+                }
+            }
         }
+        drop((rest, group));
         self.last = last.map(|last| last.owned()).or(self.last.take());
         count
     }
@@ -112,20 +126,21 @@ impl StoreLines {
     }
 }
 
+/// Brings the beginnings of their values into the processor's cache, all at once: see [`OrderedMap::prefetch`].
+fn prefetch(lines: &[BorrowedLine<'_>]) {
+    let values = lines
+        .iter()
+        .filter_map(|line| if let Line::Pair(_, stored) = line { Some(&stored.value) } else { None });
+    black_box(values.clone().map(|value| value.len()).sum::<usize>());
+    // One byte of each cache line.
+    black_box(values.flat_map(|value| value.iter().step_by(64).take(8)).fold(0, |all, byte| all | byte));
+}
+
 /// What one block of lines holds, in order.
 #[derive(Debug, Default)]
 pub struct StoreBlock {
-    /// Everything but the pairs.
-    others: Vec<OwnedLine>,
     pairs: Vec<Pair>,
-    /// Of the pairs: the keys that are attached to a lease.
-    attached: Vec<(LeaseId, Key)>,
-    /// The highest revision in it.
-    newest: Option<Revision>,
-    /// Of the pairs.
-    hash_sum: u128,
-    /// Of the pairs.
-    size_bytes: u64,
+    check: BlockCheck,
 }
 
 impl Store {
@@ -150,8 +165,8 @@ impl Store {
         revision: Revision,
     ) -> Result<Self, LineError> {
         let mut check = StoreCheck { keeps_requests: true, ..StoreCheck::default() };
-        let blocks = blocks.into_iter().map(|mut block| {
-            check.add(block.check())?;
+        let blocks = blocks.into_iter().map(|block| {
+            check.add(block.check)?;
             Ok(block.pairs)
         });
         let pairs: Vec<Vec<Pair>> = blocks.collect::<Result<_, LineError>>()?;
@@ -167,6 +182,50 @@ impl StoreBlock {
     /// # Errors
     /// If one is not exactly as [`StoreLines`] writes it, or it is not above the one before it.
     pub fn parse(lines: &[u8]) -> Result<Self, LineError> {
+        let mut pairs = Vec::new();
+        let check = BlockCheck::parse_with(lines, |pair| pairs.push(pair))?;
+        Ok(Self { pairs, check })
+    }
+
+    /// How many keys it has.
+    pub const fn keys(&self) -> u64 {
+        self.check.keys
+    }
+}
+
+/// What a [`StoreCheck`] needs of a block: everything but its pairs.
+#[derive(Debug, Default)]
+pub struct BlockCheck {
+    first: Option<Place<Key>>,
+    last: Option<Place<Key>>,
+    /// The highest revision in it.
+    newest: Option<Revision>,
+    /// Everything but the pairs.
+    others: Vec<OwnedLine>,
+    /// The keys that are attached to a lease.
+    attached: Vec<(LeaseId, Key)>,
+    /// Of the pairs.
+    hash_sum: u128,
+    /// Of the pairs.
+    size_bytes: u64,
+    keys: u64,
+}
+
+impl BlockCheck {
+    /// Parses lines as [`StoreBlock::parse`] does, and keeps no pair in memory.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn parse(lines: &[u8]) -> Result<Self, LineError> {
+        Self::parse_with(lines, drop)
+    }
+
+    /// How many keys the block has.
+    pub const fn keys(&self) -> u64 {
+        self.keys
+    }
+
+    fn parse_with(lines: &[u8], mut take: impl FnMut(Pair)) -> Result<Self, LineError> {
         let mut block = Self::default();
         let mut rest = lines;
         for number in 1.. {
@@ -175,9 +234,12 @@ impl StoreBlock {
             }
             let (line, length) = parse_line(rest, number)?;
             rest = &rest[length..];
-            if block.last().is_some_and(|last| last >= line.borrowed().place()) {
+            let place = line.place();
+            if block.last.as_ref().is_some_and(|last| *last >= place) {
                 return Err(LineError::OutOfOrder { line: number });
             }
+            block.first.get_or_insert_with(|| place.clone());
+            block.last = Some(place);
             block.newest = block.newest.max(Some(line.borrowed().revision()));
             let Line::Pair(key, versioned) = line else {
                 block.others.push(line);
@@ -189,63 +251,10 @@ impl StoreBlock {
             let stored = StoredValue::with_line(&key, versioned, length as u64);
             block.hash_sum = block.hash_sum.wrapping_add(stored.hash());
             block.size_bytes += length as u64;
-            block.pairs.push((key, Arc::new(stored)));
+            block.keys += 1;
+            take((key, stored));
         }
         Ok(block)
-    }
-
-    /// How many keys it has.
-    pub const fn len(&self) -> usize {
-        self.pairs.len()
-    }
-
-    /// Whether it has no keys.
-    pub const fn is_empty(&self) -> bool {
-        self.pairs.is_empty()
-    }
-
-    fn first(&self) -> Option<Place<&[u8]>> {
-        let pair = || self.pairs.first().map(|(key, _)| Place::Pair(&**key));
-        self.others.first().map(|line| line.borrowed().place()).or_else(pair)
-    }
-
-    fn last(&self) -> Option<Place<&[u8]>> {
-        let pair = self.pairs.last().map(|(key, _)| Place::Pair(&**key));
-        pair.or_else(|| self.others.last().map(|line| line.borrowed().place()))
-    }
-
-    /// Takes everything but the pairs out of it, to be checked with that of the other blocks.
-    fn check(&mut self) -> BlockCheck {
-        BlockCheck {
-            first: self.first().map(|first| first.owned()),
-            last: self.last().map(|last| last.owned()),
-            newest: self.newest,
-            others: std::mem::take(&mut self.others),
-            attached: std::mem::take(&mut self.attached),
-            hash_sum: self.hash_sum,
-            size_bytes: self.size_bytes,
-            keys: self.pairs.len() as u64,
-        }
-    }
-}
-
-/// What a [`StoreCheck`] needs of a block: everything but its pairs.
-#[derive(Debug)]
-pub struct BlockCheck {
-    first: Option<Place<Key>>,
-    last: Option<Place<Key>>,
-    newest: Option<Revision>,
-    others: Vec<OwnedLine>,
-    attached: Vec<(LeaseId, Key)>,
-    hash_sum: u128,
-    size_bytes: u64,
-    keys: u64,
-}
-
-impl BlockCheck {
-    /// The check of one block, whose pairs are dropped.
-    pub fn of(mut block: StoreBlock) -> Self {
-        block.check()
     }
 }
 
@@ -270,7 +279,7 @@ impl StoreCheck {
     /// If its lines are not above those so far, or if no store has them.
     pub fn add(&mut self, next: BlockCheck) -> Result<(), LineError> {
         if let (Some(last), Some(first)) = (&self.last, &next.first)
-            && last.borrowed() >= first.borrowed()
+            && last >= first
         {
             return Err(LineError::BlocksOutOfOrder);
         }

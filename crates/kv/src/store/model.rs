@@ -162,7 +162,7 @@ impl Model {
                 Effect::ConditionFailed { found: found(key) }
             }
             Command::Set { key, value, .. } => {
-                Effect::Set { prev: self.set(key, Some(value), Attachment::None) }
+                Effect::Set { prev: self.set(key, Some(value), Attachment::None).map(Into::into) }
             }
             Command::Delete { key, .. } => Effect::Deleted { prev: self.delete(key) },
             Command::Txn(txn) => match before.refusal(user, txn) {

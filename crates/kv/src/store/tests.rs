@@ -76,7 +76,7 @@ fn a_set_takes_the_next_revision_and_counts_versions() {
     assert_eq!(first, Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } });
     store.run(&set("b", "x"));
     let again = store.run(&set("a", "1"));
-    let prev = Some(versioned("1", 2, 2, 1));
+    let prev = Some(versioned("1", 2, 2, 1).into());
     assert_eq!(again, Outcome { revision: Revision::new(4), effect: Effect::Set { prev } });
     assert_eq!(store.get(b"a"), Some(&versioned("1", 2, 4, 2)));
     assert_eq!(store.len(), 2);

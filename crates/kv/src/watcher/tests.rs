@@ -378,7 +378,7 @@ impl Client {
             assert!(news.changes.iter().map(|change| &**change).eq(due), "every change, once, in order");
         }
         for change in news.changes {
-            match &change.stored {
+            match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
             }

@@ -26,11 +26,19 @@ impl Node {
         if self.applier.is_replacing() {
             return;
         }
-        while self.applier.has_next() {
+        // Growing step by step, these two would be copied several times.
+        let due = self.applier.due().min(self.config.limits.max_append_entries);
+        effects.changes.reserve(due);
+        effects.client_responses.reserve(due.min(self.pending.len()));
+        let mut prefetched = self.applied();
+        while self.applier.due() > 0 {
             if left_bytes == 0 || left_keys == 0 {
                 mark!(ApplyingPaused);
                 effects.unfinished = true;
                 break;
+            }
+            if self.applied() >= prefetched {
+                prefetched = self.applier.prefetch(&self.cache);
             }
             let Some(entry) = self.applier.next_entry(&self.raft, &self.cache) else {
                 effects.load = Some(self.applier.load(&self.raft, self.config.limits.max_turn_bytes));

@@ -18,16 +18,16 @@ impl Node {
     /// The request that proposed this entry gets its outcome; any that proposed another one at its index
     /// learns that it was replaced.
     pub(super) fn answer_waiters(&mut self, id: EntryId, outcome: Option<&Outcome>, effects: &mut Effects) {
-        for (term, waiter) in self.pending.take_proposed(id.index) {
+        while let Some((waiter, proposed)) = self.pending.take_proposed_through(id.index) {
             let is_change =
                 self.pending.get(waiter).is_some_and(|waiter| waiter.operation.kind() == Kind::Change);
-            if is_change && term == id.term {
+            if is_change && proposed == id {
                 self.pending.change(waiter, id.index);
                 continue;
             }
             let Some(waiter) = self.pending.finish(waiter) else { continue };
             match outcome {
-                Some(outcome) if term == id.term => {
+                Some(outcome) if proposed == id => {
                     self.respond_applied(waiter.operation.origin(), id, outcome.clone(), effects);
                 }
                 _ => {
@@ -203,7 +203,7 @@ impl Node {
     /// Fails the writes that wait for entries up to `covered`. A database file covers these entries, so this node does
     /// not apply them and cannot know what became of the writes.
     pub(super) fn cover_waiters(&mut self, covered: LogIndex, effects: &mut Effects) {
-        while let Some(waiter) = self.pending.take_proposed_through(covered) {
+        while let Some((waiter, _)) = self.pending.take_proposed_through(covered) {
             mark!(WaiterCovered);
             let reason =
                 format!("this node has taken over a database file up to entry {covered} instead of its log");

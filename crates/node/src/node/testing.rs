@@ -186,7 +186,7 @@ impl Bench {
     }
 
     /// The envelope of a message from a node with the data directory that its configuration names.
-    fn envelope_from(&self, from: NodeId) -> Envelope {
+    pub(super) fn envelope_from(&self, from: NodeId) -> Envelope {
         let member = self.node.memberships.latest().member(from);
         Envelope {
             cluster: CLUSTER,

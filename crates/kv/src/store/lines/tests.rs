@@ -102,7 +102,7 @@ fn an_empty_store_has_no_lines() {
     assert_eq!(Store::new().lines().next(&mut out), 0);
     assert!(out.is_empty());
     let block = StoreBlock::parse(b"").unwrap();
-    assert!(block.is_empty());
+    assert_eq!(block.keys(), 0);
     let read = Store::assemble([block], LogIndex::new(3), Revision::new(9)).unwrap();
     assert_eq!((read.len(), read.applied(), read.revision()), (0, LogIndex::new(3), Revision::new(9)));
 }
@@ -138,7 +138,7 @@ fn lines_come_in_portions_of_the_store_as_it_was() {
 fn other_spellings_of_a_line_are_refused() {
     let line = r#"{"key":"a","value":"b","create_revision":2,"mod_revision":3,"version":2}"#;
     let good = format!("{line}\n");
-    assert_eq!(StoreBlock::parse(good.as_bytes()).unwrap().len(), 1);
+    assert_eq!(StoreBlock::parse(good.as_bytes()).unwrap().keys(), 1);
     let others = [
         line.to_owned(),
         format!("\n{good}"),
@@ -203,7 +203,7 @@ fn the_state_hash_is_what_the_documentation_says() {
     let mut rows = section.lines().filter_map(|line| line.strip_prefix("    "));
     let hash_of = |lines: &str| {
         let mut check = StoreCheck::default();
-        check.add(BlockCheck::of(StoreBlock::parse(lines.as_bytes()).unwrap())).unwrap();
+        check.add(BlockCheck::parse(lines.as_bytes()).unwrap()).unwrap();
         format!("{:032x}", check.state_hash(Revision::new(21)).unwrap())
     };
     let mut lines = String::new();

@@ -1,0 +1,68 @@
+//! How entries travel: in batches, from memory, and with notices of their commit.
+
+use super::*;
+
+#[test]
+fn writes_of_a_turn_are_one_batch() {
+    let mut bench = alone();
+    let before = bench.writes.len();
+    let tokens: Vec<_> = (0..5).map(|_| bench.token()).collect();
+    let events =
+        tokens.iter().map(|token| Event::Client { token: *token, request: set("k", "v"), timeout_ms: 100 });
+    bench.turn(events.collect::<Vec<_>>());
+    assert_eq!(bench.writes.len(), before + 1);
+    assert_eq!(bench.writes[before].entries.len(), 5);
+    bench.persist();
+    let revisions: Vec<_> =
+        tokens.iter().map(|token| bench.applied(*token).expect("applied").get()).collect();
+    assert_eq!(revisions, [2, 3, 4, 5, 6], "in order of arrival");
+}
+
+#[test]
+fn an_entry_stays_in_memory_until_every_peer_has_it() {
+    let mut bench = of_three();
+    bench.elect();
+    bench.acknowledge_everything(N2);
+    bench.acknowledge_everything(N3);
+    let token = bench.ask(set("k", "v"));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    let index = bench.node.raft().last().index;
+    assert!(bench.applied(token).is_some());
+    assert!(bench.node.cache.get(index).is_some(), "n3 may need it again");
+    bench.acknowledge_everything(N3);
+    assert!(bench.node.cache.get(index).is_none());
+}
+
+#[test]
+fn only_the_news_of_a_commit_is_a_notice() {
+    let mut bench = of_three();
+    bench.elect();
+    let notices = |bench: &Bench| -> Vec<bool> {
+        let to_n2 = bench.messages.iter().filter_map(|(to, message)| match message {
+            PeerMessage::Heartbeat(request) if *to == N2 => Some(request.is_notice),
+            _ => None,
+        });
+        to_n2.collect()
+    };
+    bench.acknowledge_everything(N2);
+    bench.messages.clear();
+    bench.ask(set("k", "v"));
+    bench.persist();
+    bench.acknowledge_everything(N2);
+    bench.ask(get("k", Consistency::Linearizable));
+    assert_eq!(notices(&bench), [true, false]);
+}
+
+#[test]
+fn a_follower_has_its_write_before_it_applies_anything() {
+    let mut bench = of_three();
+    let entry = |index| vec![entry(1, index, payload("k", "v"))];
+    bench.peer(N2, append(N2, 1, (0, 0), entry(1), 0));
+    bench.persist();
+    let (envelope, request) = (bench.envelope_from(N2), append(N2, 1, (1, 1), entry(2), 1));
+    let mut effects = bench.node.begin_turn([Event::PeerRequest { envelope, reply_to: ReplyTo(7), request }]);
+    assert_eq!((effects.writes.len(), bench.node.applied().get()), (1, 0));
+    bench.node.end_turn(&mut effects);
+    assert_eq!((effects.changes.len(), bench.node.applied().get()), (1, 1));
+}
