@@ -8,10 +8,15 @@
 //!
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
 //! The node decides which links exist (`outlets`).
+//!
+//! The longest way of a write leads through a follower's disk, so that comes first. A follower hands new entries to its log
+//! before it applies older ones. A leader lets its links send them before it wakes its own log thread, which may take the
+//! processor.
 
 pub(crate) mod change_feed;
 mod clock;
 mod handle;
+mod log_outbox;
 mod outbox;
 mod outlets;
 mod peers;
@@ -33,6 +38,7 @@ use tracing::{debug, info};
 
 use clock::Clock;
 use handle::{DamageReport, ForwardResponder, Permit, StatusRequest};
+use log_outbox::LogOutbox;
 use lograft_node::{
     ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardToken, HaltReason, Load, Node,
     NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
@@ -104,7 +110,7 @@ pub struct Actor {
     identity: Identity,
     node: Node,
     tick: Duration,
-    log: LogThread,
+    log: LogOutbox,
     reader: LogReader<HostOs>,
     reports: watch::Receiver<LogReport>,
     peers: mpsc::Receiver<PeerEvent>,
@@ -122,6 +128,8 @@ pub struct Actor {
     outlets: Outlets,
     /// Shared with the links.
     leads: watch::Sender<bool>,
+    /// Shared with the leader's stream of appends.
+    has_clients: Arc<AtomicBool>,
     requests: Tokens<OpenRequest>,
     forwards: Tokens<OpenForward>,
     streams: BTreeMap<ReplyTo, AppendStream>,
@@ -209,7 +217,7 @@ impl Actor {
             identity,
             node,
             tick,
-            log,
+            log: LogOutbox::new(log),
             reader,
             reports,
             peers,
@@ -222,6 +230,7 @@ impl Actor {
             feed,
             outlets,
             leads: peer_handle.leads().clone(),
+            has_clients: Arc::clone(peer_handle.has_clients()),
             requests: Tokens::default(),
             forwards: Tokens::default(),
             streams: BTreeMap::new(),
@@ -294,9 +303,10 @@ impl Actor {
     ///
     /// Cancel safe: nothing is taken from anywhere before the last await.
     async fn next_turn(&mut self, clock: &mut Clock) -> Option<HaltReason> {
-        if self.unfinished {
+        if self.unfinished || self.log.holds_writes() {
             // Lets the links and the ports run in between.
             tokio::task::yield_now().await;
+            self.log.release();
         }
         let mut turn = Turn { events: take(&mut self.own_events), ..Turn::default() };
         if turn.events.is_empty() && !self.unfinished {
@@ -318,10 +328,17 @@ impl Actor {
         for sent_at in sent_at {
             self.metrics.took(Stage::Mailbox, began.saturating_duration_since(sent_at));
         }
-        let effects = self.node.turn(events);
+        let mut effects = self.node.begin_turn(events);
+        let appended = effects.writes.iter().filter_map(|write| write.entries.last()).next_back();
+        let appended = appended.map(|entry| entry.id.index);
+        if effects.messages.is_empty() && effects.halt.is_none() {
+            self.log.hold(&mut effects.writes);
+            self.log.release();
+        }
+        self.node.end_turn(&mut effects);
         drop(weights);
         let now = Instant::now();
-        self.measure(&effects, began, now);
+        self.measure(appended, began, now);
         for peer in lost_links {
             self.outlets.remember(peer, self.node.watermark_of(peer));
         }
@@ -339,8 +356,8 @@ impl Actor {
         None
     }
 
-    /// Notes when the writes of this node reach the next stage, if it leads.
-    fn measure(&mut self, effects: &Effects, began: Instant, now: Instant) {
+    /// Notes when the writes of this node reach the next stage, if it leads. `appended`: the last entry of this turn.
+    fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
         let raft = self.node.raft();
         if let Some(leader) = raft.leader().filter(|leader| self.leader != Some(*leader)) {
             self.leader = Some(leader);
@@ -349,9 +366,8 @@ impl Actor {
         if !raft.is_leader() {
             return self.timeline.forget();
         }
-        let last = effects.writes.iter().filter_map(|write| write.entries.last()).next_back();
-        if let Some(last) = last {
-            self.timeline.leaves(self.turn, last.id.index, now);
+        if let Some(last) = appended {
+            self.timeline.leaves(self.turn, last, now);
         }
         self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
     }
@@ -381,6 +397,7 @@ impl Actor {
         let ticks = clock.passed();
         if ticks > 0 {
             turn.events.insert(before_clients, Event::Ticks(ticks));
+            self.outlets.tick();
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;
@@ -486,11 +503,10 @@ impl Actor {
         }
         let leads = self.node.raft().is_leader();
         self.leads.send_if_modified(|known| std::mem::replace(known, leads) != leads);
-        for write in take(&mut effects.writes) {
-            self.log.append(write);
-        }
+        self.has_clients.store(!self.requests.is_empty() || self.feed.watches() > 0, Ordering::Relaxed);
+        self.log.hold(&mut effects.writes);
         if let Some(bytes) = effects.wanted_credit_bytes {
-            self.log.want_credit(bytes);
+            self.log.release().want_credit(bytes);
         }
         for (to, message) in take(&mut effects.messages) {
             self.outlets.push(to, message);
@@ -539,10 +555,10 @@ impl Actor {
             self.load(load);
         }
         if let Some(committed) = effects.committed {
-            self.log.commit(committed);
+            self.log.release().commit(committed);
         }
         if let Some(through) = effects.compact {
-            self.log.compact(through);
+            self.log.release().compact(through);
         }
         if let Some(order) = effects.snapshot {
             let (done, metrics) = (self.chores_done.clone(), Arc::clone(&self.metrics));

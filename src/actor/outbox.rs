@@ -6,6 +6,8 @@
 //!   requests as there are permits.
 //! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for
 //!   forwarded requests, which the peer may accept slowly. Each of the three kinds has its own way out.
+//! - A peer without clients gets one notice of a commit at once, and the newest of any further ones with the next tick. While
+//!   writes follow each other, their entries tell it as much, and with few clients notices are a third of all messages.
 //! - Without a link nothing piles up: entries are dropped (the core probes again), and forwarded requests are
 //!   handed back as not taken.
 //! - The actor closes an outbox once, and puts nothing more into it. The link then ends, and hands back what is left.
@@ -47,6 +49,12 @@ struct Queue {
     linked: bool,
     heard: DiskWatermark,
     heartbeat: Option<AppendEntries>,
+    /// As the peer has said last on this link.
+    has_no_clients: bool,
+    /// A notice was let through since the last tick.
+    has_sent_notice: bool,
+    /// Waits for the next tick. Any later append or heartbeat tells as much, and replaces it.
+    held_notice: Option<AppendEntries>,
     vote: Option<RequestVote>,
     timeout_now: Option<TimeoutNow>,
     appends: VecDeque<(AppendEntries, Payloads)>,
@@ -107,10 +115,14 @@ impl Outbox {
                 queue.timeout_now = Some(request);
                 &self.urgent
             }
-            PeerMessage::Heartbeat(mut heartbeat) => {
-                // The leader may wait for the response to the one that this replaces.
-                heartbeat.is_notice &= queue.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
-                queue.heartbeat = Some(heartbeat);
+            PeerMessage::Heartbeat(notice)
+                if notice.is_notice && queue.has_no_clients && queue.has_sent_notice =>
+            {
+                queue.held_notice = Some(notice);
+                return;
+            }
+            PeerMessage::Heartbeat(heartbeat) => {
+                queue.put_heartbeat(heartbeat);
                 &self.urgent
             }
             PeerMessage::Append { request, payloads } => {
@@ -119,12 +131,36 @@ impl Outbox {
                     queue.appends.clear();
                     queue.appends_weight = Weight::default();
                 }
+                queue.held_notice = None;
                 queue.appends_weight.add(weight);
                 queue.appends.push_back((request, payloads));
                 &self.bulk
             }
         };
         door.notify_one();
+    }
+
+    /// A tick has passed.
+    pub(crate) fn tick(&self) {
+        let mut queue = self.lock();
+        queue.has_sent_notice = false;
+        self.release_notice(&mut queue);
+    }
+
+    /// The peer has said whether anybody waits there for what is committed.
+    pub fn peer_has_clients(&self, has_clients: bool) {
+        let mut queue = self.lock();
+        queue.has_no_clients = !has_clients;
+        if has_clients {
+            self.release_notice(&mut queue);
+        }
+    }
+
+    fn release_notice(&self, queue: &mut Queue) {
+        if let Some(notice) = queue.held_notice.take() {
+            queue.put_heartbeat(notice);
+            self.urgent.notify_one();
+        }
     }
 
     /// Adds a request for the leader.
@@ -219,6 +255,13 @@ impl Outbox {
 }
 
 impl Queue {
+    fn put_heartbeat(&mut self, mut heartbeat: AppendEntries) {
+        // The leader may wait for the response to the one that this replaces.
+        heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
+        self.has_sent_notice |= heartbeat.is_notice;
+        (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
+    }
+
     fn pop_urgent(&mut self) -> Option<Parcel> {
         if let Some(vote) = self.vote.take() {
             return Some(Parcel::Vote(vote));

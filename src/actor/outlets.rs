@@ -97,6 +97,11 @@ impl Outlets {
         }
     }
 
+    /// A tick has passed.
+    pub(super) fn tick(&self) {
+        self.peers.values().for_each(|outlet| outlet.outbox.tick());
+    }
+
     /// Keeps what is known of a peer's disk. The next handshake tells the peer.
     pub(super) fn remember(&self, peer: NodeId, heard: DiskWatermark) {
         if let Some(outlet) = self.peers.get(&peer) {

@@ -6,7 +6,7 @@
 //! - A full lane refuses nothing: the streams that fill it wait.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
@@ -76,6 +76,7 @@ pub struct PeerHandle {
     known: KnownPeers,
     /// Whether the node leads.
     leads: watch::Sender<bool>,
+    has_clients: Arc<AtomicBool>,
 }
 
 /// The actor has ended and receives nothing more.
@@ -112,6 +113,7 @@ impl PeerHandle {
                 incarnation,
                 known,
                 leads: watch::Sender::default(),
+                has_clients: Arc::default(),
             },
             peers,
         )
@@ -125,6 +127,11 @@ impl PeerHandle {
     /// Where the actor says whether the node leads.
     pub(crate) const fn leads(&self) -> &watch::Sender<bool> {
         &self.leads
+    }
+
+    /// Where the actor says whether a request or a watch is open at this node.
+    pub(crate) const fn has_clients(&self) -> &Arc<AtomicBool> {
+        &self.has_clients
     }
 
     /// Reports that a peer is found at none of its URLs.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft_kv::Command;
+use lograft_kv::{Command, KeyRange, Position, Watcher};
 use lograft_node::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, Introduction, PeerRequest,
@@ -12,7 +12,10 @@ use lograft_node::{
 use lograft_raft as raft;
 use lograft_raft::RequestVote;
 use lograft_storage::{Log, LogOptions};
-use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, NodeId, Term, WriteSeq};
+use lograft_types::{
+    ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogIndex, LogWrite, Member, NodeId, Term,
+    WriteSeq,
+};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -228,6 +231,45 @@ async fn each_answer_goes_back_on_the_stream_of_its_request() {
         assert!(matches!(answers.try_recv(), Ok(Ok((PEER, _)))));
         assert!(answers.try_recv().is_err(), "one answer for one request");
     }
+}
+
+#[tokio::test]
+async fn the_log_hears_of_a_commit_only_after_the_write_that_has_replaced_its_entry() {
+    let Bench { mut actor, _data, .. } = bench(3, Limits::default());
+    for (number, committed) in [(1, None), (2, Some(LogIndex::new(1)))] {
+        let (seq, term) = (WriteSeq::new(number), Term::new(number));
+        let id = EntryId::new(term, LogIndex::new(1));
+        let write = LogWrite {
+            seq,
+            hard_state: Some(HardState { term, vote: None }),
+            reset: None,
+            entries: vec![Entry { id, kind: EntryKind::NoOp, payload: Bytes::new() }],
+            committed: LogIndex::ZERO,
+        };
+        actor.carry_out(Effects { writes: vec![write], committed, ..Effects::default() }, Instant::now());
+        actor.log.release();
+        let flushed = actor.reports.wait_for(|report| report.persisted == seq || report.failed.is_some());
+        assert_eq!(timeout(PATIENCE, flushed).await.unwrap().unwrap().failed, None);
+    }
+}
+
+#[tokio::test]
+async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
+    let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    let mut has_clients = async || {
+        assert_eq!(actor.next_turn(&mut clock).await, None);
+        peers.has_clients().load(Ordering::Relaxed)
+    };
+    assert!(!has_clients().await);
+    let watcher = Watcher::new(KeyRange::prefix(&Bytes::new()), Position::default());
+    let watch = handle.feed().subscribe(watcher, Tenant::default()).unwrap();
+    assert!(has_clients().await);
+    drop(watch);
+    assert!(!has_clients().await);
+    // Without a leader, it waits.
+    assert!(handle.request(set("k"), None).now_or_never().is_none());
+    assert!(has_clients().await);
 }
 
 #[tokio::test]

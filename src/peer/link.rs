@@ -483,6 +483,7 @@ impl Link {
             if id == answer.request_id {
                 self.round_trips.observe(left_at.elapsed().as_secs_f64());
             }
+            self.outbox.peer_has_clients(!answer.has_no_clients);
             let (envelope, response) = wire::append_response_from_wire(&answer);
             respond(&self.actor, self.peer.id, envelope, response).await?;
         }

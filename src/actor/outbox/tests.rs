@@ -168,3 +168,69 @@ fn a_notice_that_replaces_a_heartbeat_wants_its_response() {
         assert_eq!(sent.is_notice, leaves_as_notice, "{is_notice:?}");
     }
 }
+
+fn notice(request_id: u64) -> PeerMessage {
+    PeerMessage::Heartbeat(AppendEntries { is_notice: true, ..append(request_id, 0) })
+}
+
+/// The id of the heartbeat or notice that would leave now.
+fn leaving(outbox: &Outbox) -> Option<u64> {
+    match outbox.next_urgent().now_or_never()? {
+        Parcel::Heartbeat(heartbeat) => Some(heartbeat.request_id),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The outbox of a peer without clients, which has had notice 1 in this tick. Notice 2 is held.
+fn holding() -> Outbox {
+    let outbox = linked(&Limits::default());
+    outbox.peer_has_clients(false);
+    for (request_id, leaves) in [(1, Some(1)), (2, None)] {
+        outbox.push(notice(request_id));
+        assert_eq!(leaving(&outbox), leaves);
+    }
+    outbox
+}
+
+#[test]
+fn a_peer_without_clients_gets_the_first_notice_at_once_and_the_newest_with_the_next_tick() {
+    let outbox = holding();
+    outbox.push(notice(3));
+    assert_eq!(leaving(&outbox), None);
+    outbox.tick();
+    assert_eq!([leaving(&outbox), leaving(&outbox)], [Some(3), None]);
+    outbox.tick();
+    outbox.push(notice(4));
+    assert_eq!(leaving(&outbox), Some(4), "after a quiet tick, it is the first one again");
+}
+
+#[test]
+fn a_peer_that_has_clients_gets_every_notice_at_once() {
+    let outbox = holding();
+    outbox.peer_has_clients(true);
+    assert_eq!(leaving(&outbox), Some(2));
+    outbox.push(notice(3));
+    assert_eq!(leaving(&outbox), Some(3));
+}
+
+#[test]
+fn on_a_new_link_a_peer_has_clients_until_it_says_otherwise() {
+    let outbox = holding();
+    outbox.link_down();
+    outbox.link_up();
+    for request_id in [3, 4] {
+        outbox.push(notice(request_id));
+        assert_eq!(leaving(&outbox), Some(request_id));
+    }
+}
+
+#[test]
+fn entries_and_heartbeats_replace_a_notice_that_is_held() {
+    for (message, leaves) in [(entries(3, KIB), None), (PeerMessage::Heartbeat(append(3, 0)), Some(3))] {
+        let outbox = holding();
+        outbox.push(message);
+        assert_eq!(leaving(&outbox), leaves);
+        outbox.tick();
+        assert_eq!(leaving(&outbox), None);
+    }
+}

@@ -410,38 +410,66 @@ async fn an_entry_that_is_damaged_in_the_log_is_reported_to_the_node() {
     assert!(reason.contains("0000000000000001.log"), "{reason}");
 }
 
-#[tokio::test]
-async fn an_acknowledgement_for_another_node_is_refused_and_counted() {
-    let mut bench = Bench::new().await;
-    let (mut appends, _forwards) = bench.opened().await;
-    bench.outbox.push(PeerMessage::Heartbeat(AppendEntries {
+fn heartbeat(request_id: u64) -> AppendEntries {
+    AppendEntries {
         term: Term::new(1),
         prev: EntryId::ORIGIN,
         entries: Vec::new(),
         configurations: Vec::new(),
         commit: LogIndex::ZERO,
-        request_id: 7,
+        request_id,
         read_round: 0,
         is_notice: false,
         clipped: false,
-    }));
+    }
+}
+
+fn matched(from: NodeId, request_id: u64) -> v1::AppendEntriesResponse {
+    v1::AppendEntriesResponse {
+        cluster_id: IDENTITY.cluster.get(),
+        from: from.get(),
+        to: IDENTITY.node.get(),
+        term: 1,
+        request_id,
+        success: true,
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn an_acknowledgement_for_another_node_is_refused_and_counted() {
+    let mut bench = Bench::new().await;
+    let (mut appends, _forwards) = bench.opened().await;
+    bench.outbox.push(PeerMessage::Heartbeat(heartbeat(7)));
     let request_id = next(&mut appends).await.request_id;
     for from in [ANOTHER, PEER] {
-        let answer = v1::AppendEntriesResponse {
-            cluster_id: IDENTITY.cluster.get(),
-            from: from.get(),
-            to: IDENTITY.node.get(),
-            term: 1,
-            request_id,
-            success: true,
-            ..Default::default()
-        };
-        appends.answers.send(Ok(answer)).await.unwrap();
+        appends.answers.send(Ok(matched(from, request_id))).await.unwrap();
     }
     let told = bench.told().await;
     assert!(matches!(told, Event::Refused), "{told:?}");
     let told = bench.told().await;
     assert!(matches!(told, Event::PeerResponse { envelope: Envelope { from: PEER, .. }, .. }), "{told:?}");
+}
+
+#[tokio::test]
+async fn a_notice_is_held_only_while_the_peer_says_that_it_has_no_clients() {
+    let mut bench = Bench::new().await;
+    let (mut appends, _forwards) = bench.opened().await;
+    let notice =
+        |request_id| PeerMessage::Heartbeat(AppendEntries { is_notice: true, ..heartbeat(request_id) });
+    let answer = |has_no_clients| v1::AppendEntriesResponse { has_no_clients, ..matched(PEER, 1) };
+    appends.answers.send(Ok(answer(true))).await.unwrap();
+    bench.told().await;
+    bench.outbox.push(notice(2));
+    assert_eq!(next(&mut appends).await.request_id, 2);
+    bench.outbox.push(notice(3));
+    // Whatever could leave has left when this has come back.
+    appends.answers.send(Ok(answer(true))).await.unwrap();
+    bench.told().await;
+    bench.outbox.push(notice(4));
+    // So says an older version, too.
+    appends.answers.send(Ok(answer(false))).await.unwrap();
+    assert_eq!(next(&mut appends).await.request_id, 4);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! A leader's stream of appends, as its follower serves it.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use lograft_client::wording;
@@ -20,7 +21,7 @@ use crate::tasks::spawn;
 
 /// Begins to hand these requests to the actor, of which `most` may be unanswered at a time. Returns their responses.
 ///
-/// A notice that matches gets none. With few clients, those would be a quarter of all messages between the nodes.
+/// A notice that matches gets none. Each response says whether anybody waits here for the next notice.
 ///
 /// # Errors
 /// The node has stopped.
@@ -51,7 +52,11 @@ pub(super) async fn open(
                 let mut notice = notice.lock().unwrap_or_else(PoisonError::into_inner);
                 let is_of_notice = notice.take_if(|id| *id == response.request_id).is_some();
                 let is_wanted = !is_of_notice || !matches!(response.result, AppendResult::Matched { .. });
-                is_wanted.then(|| Ok(wire::append_response_to_wire(actor.envelope_to(to), &response)))
+                is_wanted.then(|| {
+                    let response = wire::append_response_to_wire(actor.envelope_to(to), &response);
+                    let has_no_clients = !actor.has_clients().load(Ordering::Relaxed);
+                    Ok(v1::AppendEntriesResponse { has_no_clients, ..response })
+                })
             }
             Ok(_) => Some(Err(Status::internal("an append got the response to something else"))),
             Err(refusal) => Some(Err(refused(&refusal))),

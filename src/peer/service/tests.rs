@@ -40,18 +40,27 @@ async fn open_for(
     handle: NodeHandle,
     limits: Limits,
 ) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>, watch::Sender<bool>, JoinHandle<()>) {
-    let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+    let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+    let (client, stop, server) = serve_for(actor, handle, limits).await;
+    (client, lane, stop, server)
+}
+
+async fn serve_for(
+    actor: PeerHandle,
+    handle: NodeHandle,
+    limits: Limits,
+) -> (RaftClient<Channel>, watch::Sender<bool>, JoinHandle<()>) {
     let introduction = testing::own_introduction();
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let service = RaftServer::new(RaftService::new(port, handle.clone(), introduction, files, stopping));
+    let service = RaftServer::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port::new(Audience::Peers, peer_router(handle, service), &limits, 8, Grace(PATIENCE));
     let server = tokio::spawn(serve(listener, port, stop_after(stop.clone())));
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
-    (RaftClient::new(channel), lane, stop, server)
+    (RaftClient::new(channel), stop, server)
 }
 
 async fn stop_after(stop: watch::Sender<bool>) {
@@ -120,6 +129,22 @@ async fn a_notice_gets_a_response_only_if_it_does_not_match() {
     let answers =
         answers.await.unwrap().take(2).map(|answer| answer.map(|it| (it.request_id, it.success)).unwrap());
     assert_eq!(timeout(PATIENCE, answers.collect::<Vec<_>>()).await.unwrap(), [(2, false), (3, true)]);
+}
+
+#[tokio::test]
+async fn a_response_says_whether_the_node_has_clients() {
+    for has_clients in [false, true] {
+        let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
+        let (handle, _script) = scripted_node::node(Limits::default());
+        let (mut client, _stop, _server) = serve_for(actor, handle, Limits::default()).await;
+        let answers =
+            tokio::spawn(async move { client.append_entries(tokio_stream::iter([append(1)])).await });
+        let (_, to_peer) = hear_opened(&mut lane).await;
+        to_peer.try_send(matched(hear_append(&mut lane).await)).unwrap();
+        let answer = answers.await.unwrap().unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(answer.has_no_clients, !has_clients);
+    }
 }
 
 #[tokio::test]
