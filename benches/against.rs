@@ -1,14 +1,15 @@
 //! This build beside another one, or beside etcd: the same loads on two clusters of three local nodes, in turns.
 //!
-//!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 2] [--clients 1,64,256,1000] [--bare]
+//!     scripts/bench against 7b4b845 [--rounds 3] [--seconds 5] [--clients 1,64,256,1000] [--bare]
 //!     scripts/bench etcd /usr/bin/etcd [the same]
 //!
-//! Each row is one load. Rates and costs are medians of the rounds. The ratio is this build's rate to the other one's,
+//! Each row is one load. Rates are medians of the rounds. The ratio is this build's rate to the other one's,
 //! first the median, then the lowest and the highest of the rounds. The machine's speed changes while this runs, and the
 //! ratios hardly do: a ratio whose spread reaches 1 shows no difference.
 //!
 //! Costs are for each operation: the processor time of the leader and of a follower in microseconds, and the bytes that
-//! the leader has written to the disk.
+//! the leader has written to the disk. They are all that a cluster has used from the first round of a row to the last, also
+//! between its turns: a database file or a new segment comes only now and then, and a median would have all of it or nothing.
 
 #[path = "against/bare.rs"]
 mod bare;
@@ -39,8 +40,8 @@ struct Arguments {
     /// How often each build has its turn with each load.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// How long a turn takes.
-    #[arg(long, default_value_t = 2)]
+    /// How long a turn takes. Short turns flatter whoever writes database files: that work falls into the other one's turn.
+    #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Numbers of clients, each with one operation in flight.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256, 1000])]
@@ -75,13 +76,54 @@ const KINDS: [Kind; 4] = [
 const CONNECTIONS: usize = 8;
 const KEYS: u64 = 100_000;
 
-/// One turn: operations a second, and what each has cost.
+/// What a cluster has done in one turn.
 struct Turn {
+    operations: u64,
     per_second: f64,
     p99_ms: f64,
+    /// Its place among the nodes.
+    leader: usize,
+}
+
+/// What a node has used since its start.
+#[derive(Clone, Copy)]
+struct Usage {
+    processor_us: f64,
+    written_bytes: f64,
+}
+
+impl Usage {
+    fn of(cluster: &Cluster) -> Vec<Self> {
+        let of = |node| Self {
+            processor_us: cpu_ticks(node) as f64 * 10_000.0,
+            written_bytes: written_bytes(node),
+        };
+        cluster.nodes.iter().map(of).collect()
+    }
+}
+
+/// What an operation has cost.
+struct Costs {
     leader_us: f64,
     follower_us: f64,
     written_bytes: f64,
+}
+
+impl Costs {
+    /// Of these turns of a cluster, which had used `before` until the first one.
+    fn of(cluster: &Cluster, before: &[Usage], turns: &[Turn]) -> Self {
+        let leader = turns[0].leader;
+        assert!(turns.iter().all(|turn| turn.leader == leader), "the leader has changed: run it again");
+        let operations = turns.iter().map(|turn| turn.operations).sum::<u64>() as f64;
+        let after = Usage::of(cluster);
+        let processor_us = |node: usize| (after[node].processor_us - before[node].processor_us) / operations;
+        let followers_us: f64 = (0..after.len()).filter(|node| *node != leader).map(processor_us).sum();
+        Self {
+            leader_us: processor_us(leader),
+            follower_us: followers_us / (after.len() - 1) as f64,
+            written_bytes: (after[leader].written_bytes - before[leader].written_bytes) / operations,
+        }
+    }
 }
 
 /// Bytes that a process has caused to be written to the disk.
@@ -119,24 +161,13 @@ async fn turn<N: Node>(cluster: &Cluster, kind: Kind, clients: usize, seconds: u
         duration: Duration::from_secs(seconds),
         ..Plan::default()
     };
-    let load = load::<N>(&leader, plan).await;
-    let used = |node: &std::process::Child| (cpu_ticks(node) as f64 * 10_000.0, written_bytes(node));
-    let before: Vec<_> = cluster.nodes.iter().map(used).collect();
-    let part = load.run().await;
-    let after = cluster.nodes.iter().map(used);
-    let operations = (part.reads.succeeded() + part.writes.succeeded()) as f64;
-    let costs: Vec<_> = after
-        .zip(before)
-        .map(|(after, before)| ((after.0 - before.0) / operations, (after.1 - before.1) / operations))
-        .collect();
-    let followers = costs.iter().map(|(us, _)| us).sum::<f64>() - costs[at].0;
+    let part = load::<N>(&leader, plan).await.run().await;
     let p99_us = [&part.reads, &part.writes].iter().filter_map(|tally| Some(tally.latencies()?.p99)).max();
     Turn {
         per_second: per_second(&part),
         p99_ms: p99_us.unwrap_or_default() as f64 / 1000.0,
-        leader_us: costs[at].0,
-        follower_us: followers / (costs.len() - 1) as f64,
-        written_bytes: costs[at].1,
+        operations: part.reads.succeeded() + part.writes.succeeded(),
+        leader: at,
     }
 }
 
@@ -147,19 +178,20 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
     [values[0], values[values.len() / 2], values[values.len() - 1]]
 }
 
-fn print_row(name: &str, clients: usize, turns: &[[Turn; 2]]) {
-    let median = |side: usize, of: fn(&Turn) -> f64| spread(turns.iter().map(|turn| of(&turn[side])))[1];
-    let both =
-        |of: fn(&Turn) -> f64, digits| format!("{:.digits$} / {:.digits$}", median(0, of), median(1, of));
-    let [lowest, ratio, highest] =
-        spread(turns.iter().map(|[this, other]| this.per_second / other.per_second));
+/// Each pair has this build first.
+fn print_row(name: &str, clients: usize, turns: &[Vec<Turn>; 2], costs: &[Costs; 2]) {
+    let medians = |of: fn(&Turn) -> f64| turns.each_ref().map(|turns| spread(turns.iter().map(of))[1]);
+    let cost = |of: fn(&Costs) -> f64| costs.each_ref().map(of);
+    let both = |[this, other]: [f64; 2], digits| format!("{this:.digits$} / {other:.digits$}");
+    let ratios = turns[0].iter().zip(&turns[1]).map(|(this, other)| this.per_second / other.per_second);
+    let [lowest, ratio, highest] = spread(ratios);
     println!(
         "| {name} | {clients} | {} | **{ratio:.2}** ({lowest:.2} to {highest:.2}) | {} | {} | {} | {} |",
-        both(|turn| turn.per_second, 0),
-        both(|turn| turn.p99_ms, 0),
-        both(|turn| turn.leader_us, 1),
-        both(|turn| turn.follower_us, 1),
-        both(|turn| turn.written_bytes, 0),
+        both(medians(|turn| turn.per_second), 0),
+        both(medians(|turn| turn.p99_ms), 0),
+        both(cost(|costs| costs.leader_us), 1),
+        both(cost(|costs| costs.follower_us), 1),
+        both(cost(|costs| costs.written_bytes), 0),
     );
 }
 
@@ -186,13 +218,13 @@ async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
     println!("|---|---|---|---|---|---|---|---|");
     for kind in KINDS.into_iter().filter(|kind| arguments.kinds.iter().any(|name| name == kind.name)) {
         for &clients in &arguments.clients {
-            let mut turns = Vec::new();
+            let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::of));
             for _ in 0..arguments.rounds {
-                let this = turn::<This>(&clusters[0], kind, clients, arguments.seconds).await;
-                let other = turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await;
-                turns.push([this, other]);
+                turns[0].push(turn::<This>(&clusters[0], kind, clients, arguments.seconds).await);
+                turns[1].push(turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await);
             }
-            print_row(kind.name, clients, &turns);
+            let costs = [0, 1].map(|side| Costs::of(&clusters[side], &before[side], &turns[side]));
+            print_row(kind.name, clients, &turns, &costs);
         }
     }
     let memory = clusters.map(|cluster| {
