@@ -1,6 +1,8 @@
 //! A leader that runs, but is cut off or deaf, loses its pulse. Its followers need no election timeout to replace it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::bench::Bench;
 use crate::links::{Gate, Links};
