@@ -16,7 +16,7 @@ use lograft_types::{LeaseId, LogIndex};
 pub(super) const PATIENCE: u64 = 30;
 /// After this time without progress, a cluster in which no read waits gets more writes.
 const WRITE_AFTER_US: u64 = 2 * ELECTION_US;
-/// Enough for a follower that catches up with the smallest messages.
+/// The longest time to settle, beside that for the entries which wait already.
 const LONGEST_US: u64 = 600 * ELECTION_US;
 
 impl World<'_> {
@@ -93,7 +93,8 @@ impl World<'_> {
     }
 
     pub(super) fn wait_until_settled(&mut self) -> Result<(), Violation> {
-        let end_us = self.now_us + LONGEST_US;
+        // With the smallest messages, each entry takes a round trip of its own.
+        let end_us = self.now_us + LONGEST_US + self.backlog() * ELECTION_US / 2;
         // Requests that will never be answered end with their timeout.
         let patience_us = PATIENCE * ELECTION_US + self.scenario.request_timeout_ms * 1000;
         let mut patient_until_us = self.now_us + patience_us;
@@ -141,6 +142,13 @@ impl World<'_> {
     pub(super) fn progress(&self) -> u64 {
         let nodes = self.machines.iter().filter_map(|machine| machine.node.as_ref());
         nodes.map(|node| node.applied().get() + node.raft().persisted_index().get()).sum()
+    }
+
+    /// How many entries the node that is furthest behind has to apply, at most.
+    fn backlog(&self) -> u64 {
+        let nodes = || self.machines.iter().filter_map(|machine| machine.node.as_ref());
+        let last = nodes().map(|node| node.raft().last().index.get()).max().unwrap_or(0);
+        last.saturating_sub(nodes().map(|node| node.applied().get()).min().unwrap_or(0))
     }
 
     /// What keeps the cluster from being settled, if anything.
