@@ -48,8 +48,8 @@ pub struct Config {
     /// When the leader's stream is lost, the followers ask for pre-votes one after another, in the order of their ids
     /// and this many ticks apart.
     pub stream_loss_delay_ticks: u32,
-    /// How many times per term a node asks for pre-votes because the leader's stream was lost, or the leader is doubted. It
-    /// has all of them again after sixty election timeouts without that.
+    /// How many times per term a node asks for pre-votes because the leader's stream was lost, the leader is doubted, or the
+    /// vote was split. It has all of them again after sixty election timeouts without a loss.
     pub stream_loss_campaigns: u32,
 }
 

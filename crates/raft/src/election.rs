@@ -9,7 +9,10 @@
 //! wait: they ask for pre-votes one after another, a bounded number of times per term. Voters whose own stream is
 //! intact refuse, so nobody is elected if only one follower's link breaks. A follower that doubts its leader does the
 //! same, and hearing the leader does not end that.
+//!
+//! Two of them can still become candidates of the same term. Then one asks again early, and the other waits.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use lograft_types::{EntryId, HardState, LogIndex, NodeId, Term, WriteSeq, mark};
@@ -22,7 +25,8 @@ use super::message::{Outgoing, ReplyTo, Request, RequestVote, RequestVoteRespons
 use super::quorum::VoteResult;
 use super::{Raft, Role};
 
-/// After a refusal, a node whose leader's stream broke asks again after a random number of ticks in this range.
+/// A node asks again after a random number of ticks in this range: if its leader's stream broke and it was refused, or if the
+/// vote is split.
 const RETRY_TICKS: std::ops::RangeInclusive<u32> = 2..=5;
 
 /// After so many election timeouts without a loss, a node has all its early campaigns again: a term can last for months.
@@ -59,7 +63,7 @@ pub(super) struct ElectionTimer {
     stream_loss: StreamLoss,
 }
 
-/// Campaigns before the timeout, because the leader's stream was lost.
+/// Campaigns before the timeout, because the leader's stream was lost or the vote was split.
 #[derive(Clone, Debug)]
 struct StreamLoss {
     /// The leader's stream was lost, and the leader has not been heard since.
@@ -123,6 +127,12 @@ impl StreamLoss {
     fn none(config: &Config) -> Self {
         let campaigns_left = config.stream_loss_campaigns;
         Self { lost: false, campaign_in_ticks: None, campaigns_left, steady_ticks: 0, doubted_at: None }
+    }
+
+    /// An early campaign will be due soon, unless one is planned already.
+    fn plan_retry(&mut self, rng: &mut Xoshiro256PlusPlus) {
+        let spread = RETRY_TICKS.end() - RETRY_TICKS.start() + 1;
+        self.campaign_in_ticks.get_or_insert_with(|| RETRY_TICKS.start() + below(spread, rng));
     }
 
     /// Whether an early campaign is due now.
@@ -278,7 +288,10 @@ impl Raft {
         }
         match self.role {
             Role::PreCandidate(_) => self.campaign(false, out),
-            Role::Candidate(_) => self.lead(out),
+            Role::Candidate(_) => {
+                self.timer.stream_loss.campaign_in_ticks = None;
+                self.lead(out);
+            }
             Role::Follower(_) | Role::Leader(_) => {}
         }
     }
@@ -326,6 +339,18 @@ impl Raft {
         if doubted_at.is_some() && candidate_is_behind && !granted {
             // Another node wants a new leader, too, and this one can win: even with no early campaign left.
             self.timer.run_out();
+        }
+        self.settle_rivalry(from, request);
+    }
+
+    /// If the request is of another candidate of this node's term, the vote may be split. Both would wait for their election
+    /// timeouts. Instead, the one that can get the other's vote asks again soon; of two equal logs, the one with the lower id.
+    fn settle_rivalry(&mut self, from: NodeId, request: RequestVote) {
+        let is_rival =
+            matches!(self.role, Role::Candidate(_)) && !request.pre_vote && request.term == self.term();
+        if is_rival && (self.log.last(), Reverse(self.config.id)) > (request.last, Reverse(from)) {
+            mark!(RivalCandidate);
+            self.timer.stream_loss.plan_retry(&mut self.rng);
         }
     }
 
@@ -411,13 +436,8 @@ impl Raft {
     /// A voter refused a pre-vote after a lost stream. It may not have noticed the loss yet, so plan to ask again.
     fn plan_retry(&mut self) {
         let Role::PreCandidate(PreCandidate { votes }) = &self.role else { return };
-        let stream_loss = &mut self.timer.stream_loss;
-        if stream_loss.lost
-            && stream_loss.campaign_in_ticks.is_none()
-            && votes.values().any(|&granted| !granted)
-        {
-            let spread = RETRY_TICKS.end() - RETRY_TICKS.start() + 1;
-            stream_loss.campaign_in_ticks = Some(RETRY_TICKS.start() + below(spread, &mut self.rng));
+        if self.timer.stream_loss.lost && votes.values().any(|&granted| !granted) {
+            self.timer.stream_loss.plan_retry(&mut self.rng);
         }
     }
 

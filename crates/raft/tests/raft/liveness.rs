@@ -55,6 +55,53 @@ fn a_refusal_by_a_voter_that_has_not_noticed_yet_is_asked_again_soon() {
     assert_eq!(cluster.leaders().len(), 1);
 }
 
+/// The leader is dead, and the requests for pre-votes of both its followers cross: each becomes a candidate.
+fn split_vote(cluster: &mut Cluster) {
+    cluster.crash(1);
+    for node in [2, 3] {
+        cluster.step(node, Input::StreamLost { from: id(1) });
+    }
+    cluster.tick(3, test_config(id(3)).stream_loss_delay_ticks);
+    cluster.settle();
+    assert_eq!([2, 3].map(|node| cluster.raft(node).role()), [RoleName::Candidate; 2]);
+}
+
+#[test]
+fn a_split_vote_does_not_cost_an_election_timeout() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    split_vote(&mut cluster);
+    cluster.run(5);
+    assert_eq!(cluster.leaders(), [(2, 3)], "only one of them asks again");
+}
+
+#[test]
+fn of_two_candidates_of_a_term_the_one_with_the_longer_log_asks_again() {
+    for (rivals_last, role) in [((0, 0), RoleName::PreCandidate), ((1, 2), RoleName::Candidate)] {
+        let mut cluster = Cluster::new(3);
+        cluster.elect(1);
+        split_vote(&mut cluster);
+        let last = EntryId::new(term(rivals_last.0), index(rivals_last.1));
+        let vote = RequestVote { term: term(2), last, pre_vote: false, leadership_transfer: false };
+        cluster.request(2, 3, Request::RequestVote(vote));
+        cluster.tick(3, 5);
+        assert_eq!(cluster.raft(3).role(), role);
+    }
+}
+
+#[test]
+fn a_candidate_whose_rival_has_won_does_not_ask_again() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    split_vote(&mut cluster);
+    cluster.restart(1);
+    let vote = RequestVoteResponse { term: term(2), granted: true, pre_vote: false };
+    cluster.step(3, Input::Response { from: id(1), response: Response::RequestVote(vote) });
+    cluster.settle();
+    cluster.run(TIMEOUT);
+    assert_eq!(cluster.leaders(), [(3, 2)]);
+}
+
 #[test]
 fn the_longer_log_campaigns_when_the_shorter_one_asks() {
     let slow = |node| Config { stream_loss_delay_ticks: TIMEOUT / 2, ..test_config(node) };
