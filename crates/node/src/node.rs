@@ -256,6 +256,7 @@ impl Node {
     fn tick(&mut self, effects: &mut Effects) {
         self.forwarding.tick();
         self.time_out_requests(effects);
+        self.release_answered_writes(effects);
         self.promote_learners(effects);
         self.raise_feature_level(effects);
         self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);

@@ -35,7 +35,7 @@ pub(crate) enum Operation {
     /// A command, encoded.
     Write { payload: Bytes, origin: Origin },
     /// Nothing any more: this is the response, which waits until this node has applied what it tells. So whoever writes
-    /// through a node can read that there.
+    /// through a node can read that there, unless its disk takes no writes or the request's time is up.
     Answered { response: Box<ClientResponse>, token: ClientToken },
     /// A read of this node's map, for a client.
     Read { read: Read, token: ClientToken },
@@ -373,6 +373,13 @@ impl Pending {
             waiter.operation = Operation::Answered { response: Box::new(response), token };
             self.apply_first(BTreeSet::from([id]), index);
         }
+    }
+
+    /// The writes that have their response, and wait for an index to be applied.
+    pub(crate) fn answered_writes(&self) -> Vec<WaiterId> {
+        let is_answered =
+            |id: &WaiterId| matches!(self.requests[id.slot].operation, Operation::Answered { .. });
+        self.applying.values().flatten().copied().filter(is_answered).collect()
     }
 
     /// Takes a read that has waited for this index or a lower one out of its list.

@@ -17,6 +17,16 @@ use crate::support::{Node, PATIENCE, pause};
 const FREEZE: Duration = Duration::from_secs(4);
 /// The longest a response may take that needs no disk: far less than a freeze.
 const PROMPT: Duration = Duration::from_secs(1);
+/// How long a node waits for its own flush until it has got out of the way of writes: one and a half election timeouts.
+const GIVING_WAY: Duration = Duration::from_millis(1500);
+
+/// Writes that have to succeed while disks are frozen.
+#[derive(Clone, Copy, Debug)]
+struct Writes {
+    through: usize,
+    value_bytes: usize,
+    within: Duration,
+}
 
 /// The nodes whose disks freeze.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,18 +93,25 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
         Frozen::All => vec![leader, others[0], others[1]],
     };
     victims.iter().for_each(|victim| machines.disks[*victim].freeze());
+    let small = Writes { through: leader, value_bytes: 1, within: PROMPT };
     let waiting = match kind {
-        Frozen::Follower | Frozen::Leader => {
-            watch(machines, &victims, Some((leader, "1"))).await;
+        Frozen::Follower => {
+            let through_frozen = Writes { through: victims[0], within: GIVING_WAY + PROMPT, ..small };
+            watch(machines, &victims, &[small, through_frozen]).await;
+            None
+        }
+        Frozen::Leader => {
+            watch(machines, &victims, &[small]).await;
             None
         }
         Frozen::LeaderWithoutCredit => {
-            watch(machines, &victims, Some((leader, &"v".repeat(LARGEST_VALUE_BYTES)))).await;
+            let large = Writes { value_bytes: LARGEST_VALUE_BYTES, within: GIVING_WAY + PROMPT, ..small };
+            watch(machines, &victims, &[large]).await;
             None
         }
         Frozen::Followers | Frozen::All => {
             let waiting = write(&machines.bench.cluster.nodes[leader], PULSE, "1").await;
-            watch(machines, &victims, None).await;
+            watch(machines, &victims, &[]).await;
             assert!(!waiting.is_finished(), "answered although the disks are frozen");
             Some(waiting)
         }
@@ -125,12 +142,11 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
 }
 
 /// While the disks are frozen, every node responds at once to what needs no disk, and knows its leader.
-/// Writes of this value through this node succeed, if one is given.
-async fn watch(machines: &Machines, frozen: &[usize], writes: Option<(usize, &str)>) {
+/// These writes succeed.
+async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
     let nodes = &machines.bench.cluster.nodes;
     let leader = machines.bench.cluster.leader().await;
     let begun = Instant::now();
-    let mut written = 0;
     while begun.elapsed() < FREEZE {
         for (place, node) in nodes.iter().enumerate() {
             let at_once = |what: &str| format!("{}: {what} must not wait for a disk", node.name);
@@ -146,12 +162,12 @@ async fn watch(machines: &Machines, frozen: &[usize], writes: Option<(usize, &st
                 assert_eq!(found.expect("a read"), Some("1".to_owned()));
             }
         }
-        if let Some((writer, value)) = writes {
-            timeout(PROMPT, write_again(&nodes[writer], value)).await.expect("a majority flushes");
-            written += 1;
+        for writes in writes {
+            let value = "v".repeat(writes.value_bytes);
+            let written = timeout(writes.within, write_again(&nodes[writes.through], &value)).await;
+            written.unwrap_or_else(|_| panic!("a majority flushes, but these take too long: {writes:?}"));
         }
     }
-    assert!(writes.is_none() || written > 0);
 }
 
 /// Waits until the node knows a leader: while leadership moves, it knows none for a moment.

@@ -61,12 +61,20 @@ impl Node {
         match self.forwarding.done(id, result, &mut self.pending) {
             Some(Reply::Applied { waiter, index, outcome }) => {
                 let response = self.response(outcome.revision, ResponseBody::Applied(outcome));
-                // With a full disk, this node does not get there, and its clients read elsewhere.
-                let index = if self.credit.disk_full() { LogIndex::ZERO } else { index };
                 self.pending.answered(waiter, response, index);
             }
             Some(Reply::Final { waiter, result }) => self.respond(waiter, result, effects),
             None => {}
+        }
+    }
+
+    /// A node whose disk is full or stuck soon gets no more entries. So the writes that the leader has applied stop waiting
+    /// until they can be read here.
+    pub(super) fn release_answered_writes(&mut self, effects: &mut Effects) {
+        if !self.raft.can_write() {
+            for waiter in self.pending.answered_writes() {
+                self.answer_read(waiter, effects);
+            }
         }
     }
 

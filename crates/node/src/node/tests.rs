@@ -162,18 +162,40 @@ fn a_leader_that_has_handed_over_still_answers_what_was_forwarded_to_it() {
     assert_eq!(bench.forwards.pop().map(|forward| forward.to), Some(N3));
 }
 
+/// A write goes through this follower of n2, which has applied it as entry 9.
+fn applied_by_the_leader_only(bench: &mut Bench, timeout_ms: u64) -> ClientToken {
+    let token = bench.token();
+    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms }]);
+    let forward = bench.forwards.pop().expect("a forward");
+    let id = EntryId::new(Term::new(1), LogIndex::new(9));
+    let outcome = lograft_kv::Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } };
+    bench.turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::Applied { id, outcome }) }]);
+    token
+}
+
 #[test]
 fn a_write_that_the_leader_has_applied_never_fails_at_a_follower_that_lags() {
     let mut bench = of_three();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
-    let token = bench.token();
-    bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 200 }]);
-    let forward = bench.forwards.pop().expect("a forward");
-    let id = EntryId::new(Term::new(1), LogIndex::new(1));
-    let outcome = lograft_kv::Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } };
-    bench.turn([Event::ForwardDone { id: forward.id, result: Ok(ForwardResponse::Applied { id, outcome }) }]);
+    let token = applied_by_the_leader_only(&mut bench, 200);
     bench.ticks(20);
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
+}
+
+#[test]
+fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_flush_is_stuck() {
+    let mut bench = of_three();
+    bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+    let early = applied_by_the_leader_only(&mut bench, 5000);
+    while !bench.node.raft().is_stuck() {
+        assert_eq!(bench.response_to(early), None, "the flush may end, and then it can be read here");
+        bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+        bench.ticks(1);
+    }
+    assert_eq!(bench.applied(early), Some(Revision::new(2)));
+    let late = applied_by_the_leader_only(&mut bench, 5000);
+    bench.ticks(1);
+    assert_eq!(bench.applied(late), Some(Revision::new(2)));
 }
 
 #[test]
