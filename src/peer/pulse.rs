@@ -28,7 +28,9 @@ use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
 
 /// The pause between two pulses.
-const INTERVAL: Duration = Duration::from_millis(40);
+///
+/// 25 ms: a deaf leader sends [`OPEN_PULSES`] more, and only then does its followers' wait begin.
+const INTERVAL: Duration = Duration::from_millis(25);
 
 /// How many pulses may be without their echo.
 ///
@@ -51,7 +53,7 @@ const STEP: Duration = Duration::from_millis(20);
 const FIRST_PULSES: u32 = 4;
 
 /// How much of the longest wait is forgotten with each pulse: 100 ms in about a minute.
-const FORGOTTEN: Duration = Duration::from_micros(70);
+const FORGOTTEN: Duration = Duration::from_micros(40);
 
 /// The thread of all pulses. `None`: the system had none to give, and followers wait for their election timeout.
 static THREAD: LazyLock<Option<Runtime>> = LazyLock::new(|| {

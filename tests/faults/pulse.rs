@@ -7,13 +7,18 @@ use tokio::time::Instant;
 use crate::bench::Bench;
 use crate::links::{Gate, Links};
 
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(8);
+/// What happens between the leader and a follower.
+type Silence = fn(&Links, usize, usize);
 
-/// `silence`: what happens between the leader and a follower.
-async fn is_replaced_early(silence: fn(&Links, usize, usize)) {
+const DEAF: Silence = |links, leader, follower| links.set(follower, leader, Gate::Hold);
+const CUT_OFF: Silence = |links, leader, _| links.part(&[leader], Gate::Hold);
+
+/// Silences the leader of a new cluster. Returns how long it takes until both followers have made a write, and the end of
+/// the log of one.
+async fn replace_leader(silence: Silence, election_timeout: Duration) -> (Duration, String) {
     let directory = tempfile::tempdir().expect("a directory");
     let data_dirs = (1..=3).map(|node| directory.path().join(format!("n{node}"))).collect();
-    let flag = format!("--election-timeout={}s", ELECTION_TIMEOUT.as_secs());
+    let flag = format!("--election-timeout={}s", election_timeout.as_secs());
     let bench = Bench::start_in(directory, data_dirs, &[&flag]).await;
     let (nodes, leader) = (&bench.cluster.nodes, bench.cluster.leader().await);
     let followers = [1, 2].map(|next| (leader + next) % 3);
@@ -22,21 +27,40 @@ async fn is_replaced_early(silence: fn(&Links, usize, usize)) {
     }
     followers.into_iter().for_each(|follower| silence(&bench.links, leader, follower));
     let silenced_at = Instant::now();
-    for follower in followers {
-        nodes[follower].eventually_sets("k", "v").await;
-    }
-    // A fifth of it is needed. Without the pulse, nobody would have asked for a vote yet.
-    assert!(silenced_at.elapsed() < ELECTION_TIMEOUT * 7 / 8, "{}", nodes[followers[0]].log_tail());
+    let [first, second] = followers.map(|follower| nodes[follower].eventually_sets("k", "v"));
+    tokio::join!(first, second);
+    let replaced = (silenced_at.elapsed(), nodes[followers[0]].log_tail());
     bench.links.heal();
     nodes[leader].eventually_gets("k", |value| value == Some("v")).await;
+    replaced
+}
+
+async fn is_replaced_early(silence: Silence) {
+    let election_timeout = Duration::from_secs(8);
+    let (took, log) = replace_leader(silence, election_timeout).await;
+    // A fifth of it is needed. Without the pulse, nobody would have asked for a vote yet.
+    assert!(took < election_timeout * 7 / 8, "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deaf_leader_is_replaced_before_any_election_timeout() {
-    is_replaced_early(|links, leader, follower| links.set(follower, leader, Gate::Hold)).await;
+    is_replaced_early(DEAF).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_is_cut_off_is_replaced_before_any_election_timeout() {
-    is_replaced_early(|links, leader, _| links.part(&[leader], Gate::Hold)).await;
+    is_replaced_early(CUT_OFF).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a measurement: cargo test --test faults how_long -- --ignored --nocapture"]
+async fn how_long_a_silent_leader_stops_writes() {
+    for (name, silence) in [("cut off", CUT_OFF), ("deaf", DEAF)] {
+        let mut times_ms = Vec::new();
+        for _ in 0..20 {
+            times_ms.push(replace_leader(silence, Duration::from_secs(1)).await.0.as_millis());
+        }
+        times_ms.sort_unstable();
+        println!("{name}, ms: {times_ms:?}");
+    }
 }
