@@ -31,6 +31,8 @@ trait Candidate: Clone + Default {
     fn delete(&mut self, key: &Key) -> bool;
     /// Sums the sizes of up to `count` pairs from `start` on.
     fn range(&self, start: &[u8], count: usize) -> usize;
+    /// These keys are about to be used. Only our map does anything about it.
+    fn prefetch(&self, _keys: &[Key]) {}
 }
 
 fn sum<'a>(pairs: impl Iterator<Item = (&'a Key, &'a Stored)>, count: usize) -> usize {
@@ -69,6 +71,9 @@ impl Candidate for OrderedMap<Stored> {
     fn range(&self, start: &[u8], count: usize) -> usize {
         let pairs = self.range_from(Bound::Included(start));
         pairs.take(count).map(|(key, stored)| key.len() + stored.value.len()).sum()
+    }
+    fn prefetch(&self, keys: &[Key]) {
+        self.prefetch(keys.iter().map(|key| &**key));
     }
 }
 
@@ -128,10 +133,11 @@ fn main() {
     let keys: u64 = arguments.iter().find_map(|argument| argument.parse().ok()).unwrap_or(default);
     println!("{keys} keys; microseconds of processor time for one operation; bytes of RssAnon for a key\n");
     println!(
-        "| {:12} | {:>8} | {:>9} | {:>6} | {:>9} | {:>7} | {:>8} | {:>12} | {:>9} | {:>11} |",
+        "| {:12} | {:>8} | {:>9} | {:>10} | {:>6} | {:>9} | {:>7} | {:>8} | {:>12} | {:>9} | {:>11} |",
         "map",
         "put new",
         "overwrite",
+        "prefetched",
         "get",
         "range 100",
         "delete",
@@ -140,7 +146,7 @@ fn main() {
         "bytes/key",
         "+10% cloned"
     );
-    println!("|{}|", ["---"; 10].join("|"));
+    println!("|{}|", ["---"; 11].join("|"));
     let this = std::env::current_exe().expect("a path of its own");
     for (name, _) in CANDIDATES {
         let status = Command::new(&this).args(["measure", name, &keys.to_string()]).status();
@@ -160,6 +166,13 @@ fn measure<M: Candidate>(keys: u64) {
     let overwrite = per_operation(some, |n| {
         black_box(map.put(key(random(n) % keys), stored(n)));
     });
+    // The same, as a node applies entries.
+    let group = 32;
+    let prefetched = per_operation(some.div_ceil(group), |n| {
+        let wanted: Vec<Key> = (0..group).map(|at| key(random(keys + n * group + at) % keys)).collect();
+        map.prefetch(&wanted);
+        wanted.into_iter().for_each(|key| drop(black_box(map.put(key, stored(n)))));
+    }) / group as f64;
     let wanted: Vec<Key> = (0..some).map(|n| key(random(n + 1) % keys)).collect();
     let get = per_operation(some, |n| {
         black_box(map.get(&wanted[n as usize])).expect("it was put");
@@ -186,7 +199,7 @@ fn measure<M: Candidate>(keys: u64) {
     let grown = rss_anon_bytes().saturating_sub(before) as f64 / (keys / 10) as f64;
     assert_eq!(snapshot.get(&key(0)).map(|stored| stored.version), Some(0));
     println!(
-        "| {name:12} | {put_new:8.2} | {overwrite:9.2} | {get:6.2} | {range:9.2} | {delete:7.2} | {clone:8.2} | {put_cloned:12.2} | {full:9.0} | {grown:11.0} |",
+        "| {name:12} | {put_new:8.2} | {overwrite:9.2} | {prefetched:10.2} | {get:6.2} | {range:9.2} | {delete:7.2} | {clone:8.2} | {put_cloned:12.2} | {full:9.0} | {grown:11.0} |",
     );
 }
 

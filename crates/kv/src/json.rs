@@ -293,13 +293,18 @@ impl<'a> Field<'a> {
     }
 }
 
+/// How a SET and a DELETE begin, as [`Command::encode`] spells them.
+pub(super) const SET_START: &[u8] = br#"{"command":"SET","#;
+pub(super) const DELETE_START: &[u8] = br#"{"command":"DELETE","#;
+
 /// The key of a SET, if it is spelled as [`Command::encode`] spells text without escapes.
 pub(super) fn plain_key_of_set(mut json: &[u8]) -> Option<&[u8]> {
     take_key_of_set(&mut json)
 }
 
 fn take_key_of_set<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    skip(rest, br#"{"command":"SET","key":""#)?;
+    skip(rest, SET_START)?;
+    skip(rest, br#""key":""#)?;
     let key = take_text(rest).filter(|key| !key.is_empty())?;
     skip(rest, br#"","#).map(|()| key)
 }

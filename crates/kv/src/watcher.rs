@@ -204,10 +204,10 @@ impl Watcher {
 
 /// The keys of a range that differ from what somebody knows, in order.
 fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
-    let change = |key: &[u8], revision, stored: Option<&VersionedValue>| Change {
+    let change = |key: &[u8], revision, stored: Option<&Arc<VersionedValue>>| Change {
         revision,
         key: Bytes::copy_from_slice(key),
-        stored: stored.cloned().map(Arc::new),
+        stored: stored.cloned(),
         ..Change::default()
     };
     let mut present = store.changed_after(known, &range).peekable();

@@ -63,23 +63,14 @@ impl StoreLines {
         // Room for the last line, too, if it is a usual one.
         out.reserve(bytes + bytes / 8);
         let (mut count, mut last) = (0, None);
-        let (mut rest, mut group) = (self.rest(), Vec::with_capacity(PREFETCHED_LINES));
-        'portion: loop {
-            group.extend(rest.by_ref().take(PREFETCHED_LINES));
-            if group.is_empty() {
+        for line in prefetched(self.rest()) {
+            line.append_to(out);
+            count += 1;
+            last = Some(line.place());
+            if out.len() >= full {
                 break;
             }
-            prefetch(&group);
-            for line in group.drain(..) {
-                line.append_to(out);
-                count += 1;
-                last = Some(line.place());
-                if out.len() >= full {
-                    break 'portion;
-                }
-            }
         }
-        drop((rest, group));
         self.last = last.map(|last| last.owned()).or(self.last.take());
         count
     }
@@ -124,6 +115,19 @@ impl StoreLines {
             .chain(requests)
             .chain(pairs)
     }
+}
+
+/// The same lines, whose values are fetched a group ahead.
+fn prefetched<'a>(
+    mut lines: impl Iterator<Item = BorrowedLine<'a>>,
+) -> impl Iterator<Item = BorrowedLine<'a>> {
+    let next_group = move || {
+        let mut group = Vec::with_capacity(PREFETCHED_LINES);
+        group.extend(lines.by_ref().take(PREFETCHED_LINES));
+        prefetch(&group);
+        (!group.is_empty()).then_some(group)
+    };
+    std::iter::from_fn(next_group).flatten()
 }
 
 /// Brings the beginnings of their values into the processor's cache, all at once: see [`OrderedMap::prefetch`].

@@ -4,6 +4,7 @@
 //! [`Selection::is_search`].
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use lograft_types::Revision;
 
@@ -40,11 +41,11 @@ impl Store {
         &'a self,
         known: Revision,
         range: &KeyRange,
-    ) -> impl Iterator<Item = (&'a [u8], &'a VersionedValue)> + use<'a> {
+    ) -> impl Iterator<Item = (&'a [u8], &'a Arc<VersionedValue>)> + use<'a> {
         let end = range.end.clone();
         let newer = self.map.range_since(Bound::Included(&range.start), known.next());
         let in_range = newer.take_while(move |(key, _)| end.as_ref().is_none_or(|end| *key < &end[..]));
-        let stored = in_range.map(|(key, stored)| (key, stored.versioned()));
+        let stored = in_range.map(|(key, stored)| (key, &stored.versioned));
         stored.filter(move |(_, stored)| stored.mod_revision > known)
     }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::Store;
 use crate::command::Command;
+use crate::json::{DELETE_START, SET_START};
 use crate::selection::KeyRange;
 use crate::txn::{Compare, CompareTarget, MAX_TOUCHED_KEYS, Op, Txn};
 
@@ -55,11 +56,11 @@ impl Store {
     /// deletions.
     pub fn is_long(&self, payload: &[u8], keys: usize) -> bool {
         // Most commands change one key: they are not decoded twice.
-        if payload.starts_with(br#"{"command":"SET","#) {
+        if payload.starts_with(SET_START) {
             return false;
         }
         let mut touched = 1;
-        if !payload.starts_with(br#"{"command":"DELETE","#) {
+        if !payload.starts_with(DELETE_START) {
             let Ok(command) = Command::decode(payload) else { return false };
             let command = command.by().1;
             let command = if let Command::Once(_, command) = command { command } else { command };
