@@ -10,7 +10,8 @@
 //! intact refuse, so nobody is elected if only one follower's link breaks. A follower that doubts its leader does the
 //! same, and hearing the leader does not end that.
 //!
-//! Two of them can still become candidates of the same term. Then one asks again early, and the other waits.
+//! Two of them can still become candidates of the same term. If that splits the vote, one asks again early, and the other
+//! waits.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -50,6 +51,10 @@ pub(super) struct PreCandidate {
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     votes: Votes,
+    /// The other candidates of this term that have asked this one, and where their logs end.
+    rivals: BTreeMap<NodeId, EntryId>,
+    /// The leader of the term before, unless it has handed over. It will hardly vote.
+    lost_leader: Option<NodeId>,
 }
 
 /// The members' responses.
@@ -252,9 +257,10 @@ impl Raft {
     /// Takes the next term, votes for itself and asks for votes (§5.2). `leadership_transfer`: the leader asked for it.
     pub(super) fn campaign(&mut self, leadership_transfer: bool, out: &mut Effects) {
         let term = self.term().next();
+        let lost_leader = self.term_leader.filter(|_| !leadership_transfer);
         self.enter_term(HardState { term, vote: Some(self.config.id) }, out);
         self.timer.restart(&self.config, &mut self.rng);
-        self.role = Role::Candidate(Candidate { votes: Votes::new() });
+        self.role = Role::Candidate(Candidate { votes: Votes::new(), rivals: BTreeMap::new(), lost_leader });
         let vote = RequestVote { term, last: self.log.last(), pre_vote: false, leadership_transfer };
         for request in self.vote_requests(vote) {
             self.promises.send(request, WriteSeq::ZERO, out);
@@ -279,7 +285,8 @@ impl Raft {
     }
 
     fn count_votes(&mut self, out: &mut Effects) {
-        let (Role::PreCandidate(PreCandidate { votes }) | Role::Candidate(Candidate { votes })) = &self.role
+        let (Role::PreCandidate(PreCandidate { votes }) | Role::Candidate(Candidate { votes, .. })) =
+            &self.role
         else {
             return;
         };
@@ -340,17 +347,39 @@ impl Raft {
             // Another node wants a new leader, too, and this one can win: even with no early campaign left.
             self.timer.run_out();
         }
-        self.settle_rivalry(from, request);
+        if let Role::Candidate(candidate) = &mut self.role
+            && !request.pre_vote
+            && request.term == term
+        {
+            candidate.rivals.insert(from, request.last);
+            self.review_split();
+        }
     }
 
-    /// If the request is of another candidate of this node's term, the vote may be split. Both would wait for their election
-    /// timeouts. Instead, the one that can get the other's vote asks again soon; of two equal logs, the one with the lower id.
-    fn settle_rivalry(&mut self, from: NodeId, request: RequestVote) {
-        let is_rival =
-            matches!(self.role, Role::Candidate(_)) && !request.pre_vote && request.term == self.term();
-        if is_rival && (self.log.last(), Reverse(self.config.id)) > (request.last, Reverse(from)) {
-            mark!(RivalCandidate);
+    /// If the vote is split, all candidates would wait for their election timeouts. Instead, the one that can get the others'
+    /// votes asks again soon; of equal logs, the one with the lowest id.
+    ///
+    /// It must not while a rival can still win. The next term would depose that one, whose first entry would then keep this
+    /// node from being elected.
+    fn review_split(&mut self) {
+        let Role::Candidate(Candidate { votes, rivals, lost_leader }) = &self.role else { return };
+        let (id, last) = (self.config.id, self.log.last());
+        let is_taken = |voter| {
+            voter == id
+                || rivals.contains_key(&voter)
+                || votes.get(&voter) == Some(&true)
+                || *lost_leader == Some(voter)
+        };
+        let is_beaten = |(&rival, &rivals_last)| {
+            let at_best =
+                self.log.configuration().vote_result(|voter| Some(voter == rival || !is_taken(voter)));
+            at_best != VoteResult::Won && (last, Reverse(id)) > (rivals_last, Reverse(rival))
+        };
+        if !rivals.is_empty() && rivals.iter().all(is_beaten) {
+            mark!(SplitVoteSeen);
             self.timer.stream_loss.plan_retry(&mut self.rng);
+        } else {
+            self.timer.stream_loss.campaign_in_ticks = None;
         }
     }
 
@@ -431,6 +460,7 @@ impl Raft {
         *votes.entry(from).or_insert(false) |= response.granted;
         self.count_votes(out);
         self.plan_retry();
+        self.review_split();
     }
 
     /// A voter refused a pre-vote after a lost stream. It may not have noticed the loss yet, so plan to ask again.

@@ -47,7 +47,7 @@ marks! {
     StickyVote: "a vote is refused because the voter still hears its leader",
     LateVoteAnswer: "a response arrives for an election that is over",
     SplitVote: "a candidate's election timeout passes before anybody wins",
-    RivalCandidate: "a candidate hears of another one of its term, and plans to ask again",
+    SplitVoteSeen: "a candidate finds that none of its rivals can win, and plans to ask again",
     LeaderUnheard: "a leader steps down because no majority responds",
     LeaderDeposed: "a leader learns of a higher term",
     StreamLossCampaign: "a follower campaigns early because the leader's stream broke",

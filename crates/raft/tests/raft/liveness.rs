@@ -90,7 +90,28 @@ fn of_two_candidates_of_a_term_the_one_with_the_longer_log_asks_again() {
 }
 
 #[test]
-fn a_candidate_whose_rival_has_won_does_not_ask_again() {
+fn a_candidate_leaves_its_rival_the_time_to_win() {
+    let mut cluster = Cluster::new(5);
+    cluster.elect(1);
+    cluster.crash(1);
+    for node in 2..=5 {
+        cluster.step(node, Input::StreamLost { from: id(1) });
+    }
+    cluster.tick(3, test_config(id(3)).stream_loss_delay_ticks);
+    cluster.deliver_all();
+    // Nodes 4 and 5 vote for node 3, and their disks are slow.
+    for node in [3, 2] {
+        cluster.persist(node);
+        cluster.deliver_all();
+    }
+    cluster.tick(2, 5);
+    assert_eq!([2, 3].map(|node| cluster.raft(node).role()), [RoleName::Candidate; 2]);
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [(3, 2)]);
+}
+
+#[test]
+fn a_candidate_whose_rival_has_won_after_all_does_not_ask_again() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     split_vote(&mut cluster);
@@ -98,8 +119,8 @@ fn a_candidate_whose_rival_has_won_does_not_ask_again() {
     let vote = RequestVoteResponse { term: term(2), granted: true, pre_vote: false };
     cluster.step(3, Input::Response { from: id(1), response: Response::RequestVote(vote) });
     cluster.settle();
-    cluster.run(TIMEOUT);
-    assert_eq!(cluster.leaders(), [(3, 2)]);
+    cluster.tick(2, 5);
+    assert_eq!(cluster.raft(2).leader(), Some(id(3)));
 }
 
 #[test]
