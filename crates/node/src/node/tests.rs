@@ -199,6 +199,17 @@ fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_flush_
 }
 
 #[test]
+fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_disk_is_full() {
+    let mut bench = of_three();
+    bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
+    bench.persist();
+    bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 0 }]);
+    let token = applied_by_the_leader_only(&mut bench, 5000);
+    bench.ticks(1);
+    assert_eq!(bench.applied(token), Some(Revision::new(2)));
+}
+
+#[test]
 fn the_leader_has_the_time_that_is_left() {
     let mut bench = of_three();
     let token = bench.token();
