@@ -164,18 +164,28 @@ impl World<'_> {
                 self.ask_for_much(leader, MUCH / 10);
             }
             self.run_for(ELECTION_US / 5)?;
-            let is_full = self.machines[leader].node.as_ref().is_some_and(|node| node.status().disk_full);
+            let is_full = self.says_it_is_full(leader);
             // If little may be in flight, a follower needs a long time to catch up far enough to lead.
             let has_gone_on = std::mem::replace(&mut before, self.progress()) != before;
             full_since_us = is_full.then(|| full_since_us.filter(|_| !has_gone_on).unwrap_or(self.now_us));
             let is_long = full_since_us.is_some_and(|since_us| self.now_us > since_us + 10 * ELECTION_US);
             ensure!(!is_long, "n{} leads on with a full disk", leader + 1);
         }
+        // A leader that is full only now and then can keep slow followers too far behind to lead. Not without the load.
+        let until_us = self.now_us + (PATIENCE + self.backlog() / 2) * ELECTION_US;
+        while self.newest_leader() == Some(leader) && (self.backlog() > 0 || self.says_it_is_full(leader)) {
+            ensure!(self.now_us < until_us, "n{} leads on with a full disk, and without a load", leader + 1);
+            self.run_for(ELECTION_US / 5)?;
+        }
         self.answer_all()?;
         let through = self.newest_leader().unwrap_or(leader);
         self.write_through(through)?;
         self.free_disk(leader);
         Ok(())
+    }
+
+    fn says_it_is_full(&self, at: usize) -> bool {
+        self.machines[at].node.as_ref().is_some_and(|node| node.status().disk_full)
     }
 
     /// Runs until every client has its response.

@@ -145,7 +145,7 @@ impl World<'_> {
     }
 
     /// How many entries the node that is furthest behind has to apply, at most.
-    fn backlog(&self) -> u64 {
+    pub(super) fn backlog(&self) -> u64 {
         let nodes = || self.machines.iter().filter_map(|machine| machine.node.as_ref());
         let last = nodes().map(|node| node.raft().last().index.get()).max().unwrap_or(0);
         last.saturating_sub(nodes().map(|node| node.applied().get()).min().unwrap_or(0))
