@@ -13,7 +13,6 @@
 //! Two of them can still become candidates of the same term. If that splits the vote, one asks again early, and the other
 //! waits.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use lograft_types::{EntryId, HardState, LogIndex, NodeId, Term, WriteSeq, mark};
@@ -53,7 +52,7 @@ pub(super) struct Candidate {
     votes: Votes,
     /// The other candidates of this term that have asked this one, and where their logs end.
     rivals: BTreeMap<NodeId, EntryId>,
-    /// The leader of the term before, unless it has handed over. It will hardly vote.
+    /// The leader of the term before, until it shows a sign of life. Its vote is not expected.
     lost_leader: Option<NodeId>,
 }
 
@@ -352,6 +351,7 @@ impl Raft {
             && request.term == term
         {
             candidate.rivals.insert(from, request.last);
+            candidate.lost_leader.take_if(|_| request.leadership_transfer);
             self.review_split();
         }
     }
@@ -370,10 +370,13 @@ impl Raft {
                 || votes.get(&voter) == Some(&true)
                 || *lost_leader == Some(voter)
         };
-        let is_beaten = |(&rival, &rivals_last)| {
+        let is_beaten = |(&rival, &end): (&NodeId, &EntryId)| {
+            // Otherwise, the rival may count the votes of another configuration.
+            let shares_configuration =
+                end.index >= self.log.configuration_index() && self.log.term_at(end.index) == Ok(end.term);
             let at_best =
                 self.log.configuration().vote_result(|voter| Some(voter == rival || !is_taken(voter)));
-            at_best != VoteResult::Won && (last, Reverse(id)) > (rivals_last, Reverse(rival))
+            shares_configuration && at_best != VoteResult::Won && (end < last || id < rival)
         };
         if !rivals.is_empty() && rivals.iter().all(is_beaten) {
             mark!(SplitVoteSeen);
@@ -437,6 +440,11 @@ impl Raft {
         }
         if !self.log.configuration().contains(from) {
             return;
+        }
+        if let Role::Candidate(candidate) = &mut self.role
+            && candidate.lost_leader.take_if(|lost| *lost == from).is_some()
+        {
+            self.review_split();
         }
         let asked = self.term().next();
         // Until the hard state is durable, the vote requests are withheld: no response can belong to them yet.

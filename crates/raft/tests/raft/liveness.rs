@@ -111,6 +111,30 @@ fn a_candidate_leaves_its_rival_the_time_to_win() {
 }
 
 #[test]
+fn a_leader_that_has_answered_may_still_elect_the_rival() {
+    let mut cluster = Cluster::new(3);
+    cluster.elect(1);
+    split_vote(&mut cluster);
+    let refusal = RequestVoteResponse { term: term(1), granted: false, pre_vote: false };
+    cluster.step(2, Input::Response { from: id(1), response: Response::RequestVote(refusal) });
+    cluster.tick(2, 5);
+    assert_eq!(cluster.raft(2).role(), RoleName::Candidate);
+}
+
+#[test]
+fn a_rival_with_entries_of_another_history_may_count_other_voters() {
+    let mut cluster = Cluster::with_logs(&[(2, &[2]), (2, &[2]), (2, &[2])]);
+    cluster.elect(1);
+    split_vote(&mut cluster);
+    let last = EntryId::new(term(1), index(2));
+    let vote =
+        RequestVote { term: cluster.raft(2).term(), last, pre_vote: false, leadership_transfer: false };
+    cluster.request(3, 2, Request::RequestVote(vote));
+    cluster.tick(2, 5);
+    assert_eq!(cluster.raft(2).role(), RoleName::Candidate);
+}
+
+#[test]
 fn a_candidate_whose_rival_has_won_after_all_does_not_ask_again() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
