@@ -13,6 +13,7 @@
 //! before it applies older ones. A leader lets its links send them before it wakes its own log thread, which may take the
 //! processor.
 
+mod activity;
 pub(crate) mod change_feed;
 mod clock;
 mod handle;
@@ -51,11 +52,13 @@ use peers::{PEER_LANE, PendingCall};
 use timeline::Timeline;
 use tokens::Tokens;
 
+pub use activity::Activity;
 pub(crate) use handle::{ClientMessage, PendingForward, PendingRequest, Responder};
 pub use handle::{ForwardResult, NodeHandle};
 pub use outbox::{Outbox, Parcel};
 pub use outlets::PeerOutlets;
 pub(crate) use peers::PeerEvent;
+use peers::PeerStream;
 pub use peers::{ActorGone, PeerHandle};
 pub(crate) use timeline::Batch;
 
@@ -132,7 +135,7 @@ pub struct Actor {
     has_clients: Arc<AtomicBool>,
     requests: Tokens<OpenRequest>,
     forwards: Tokens<OpenForward>,
-    streams: BTreeMap<ReplyTo, AppendStream>,
+    streams: BTreeMap<ReplyTo, PeerStream>,
     calls: BTreeMap<ReplyTo, PendingCall>,
     status_requests: Vec<StatusRequest>,
     /// Events from the actor itself for the next turn of the node.
@@ -178,15 +181,6 @@ struct Turn {
     lost_links: Vec<NodeId>,
     /// When the requests were sent that the node takes now.
     sent_at: Vec<Instant>,
-}
-
-/// A peer's stream of appends.
-#[derive(Debug)]
-struct AppendStream {
-    /// Weak: when the stream's reader is gone, the responses end too, and the peer notices.
-    responses: mpsc::WeakSender<PeerResult>,
-    /// The sending peer, once a message named it.
-    from: Option<NodeId>,
 }
 
 impl Actor {
@@ -396,7 +390,9 @@ impl Actor {
         // its keep-alive later than the node believes.
         let ticks = clock.passed();
         if ticks > 0 {
-            turn.events.insert(before_clients, Event::Ticks(ticks));
+            let active = self.streams.values().filter(|stream| stream.activity.take());
+            let heard = active.filter_map(|stream| stream.from).map(|from| Event::Heard { from });
+            turn.events.splice(before_clients..before_clients, heard.chain([Event::Ticks(ticks)]));
             self.outlets.tick();
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
@@ -439,14 +435,14 @@ impl Actor {
 
     fn on_peer(&mut self, input: PeerEvent, turn: &mut Turn) {
         match input {
-            PeerEvent::StreamOpened { reply_to, responses } => {
-                self.streams.insert(reply_to, AppendStream { responses: responses.downgrade(), from: None });
+            PeerEvent::StreamOpened { reply_to, stream } => {
+                self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
                 let ended = self.streams.remove(&reply_to).and_then(|stream| stream.from);
                 if let Some(from) = ended.filter(|from| !in_order && !self.has_other_stream(*from, reply_to))
                 {
-                    debug!(peer = %from, "the peer's stream of appends broke");
+                    debug!(peer = %from, "the peer's stream broke");
                     turn.events.push(Event::StreamLost { from });
                 }
             }
@@ -617,7 +613,7 @@ impl Actor {
             // The caller may be gone.
             let _ = call.respond.send(result);
         } else if let Some(responses) =
-            self.streams.get(&reply_to).and_then(|stream| stream.responses.upgrade())
+            self.streams.get(&reply_to).and_then(|stream| stream.responses.as_ref()?.upgrade())
             && responses.try_send(result).is_err()
         {
             // The stream is ending; the event for that is on its way to this actor.

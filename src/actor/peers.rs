@@ -19,6 +19,8 @@ use lograft_storage::database::{DatabaseError, SnapshotId};
 use lograft_types::{Identity, LogIndex, Member, NodeId, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
+use super::Activity;
+
 /// Messages from peers that may wait for the actor. A full lane holds up the streams that fill it, one by
 /// one. Each link keeps two places reserved.
 pub(super) const PEER_LANE: usize = 1024;
@@ -32,10 +34,9 @@ const PEER_CALLS: usize = 64;
 /// What reaches the actor from peers and links.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
-    /// A stream of appends was opened. Its responses go to `responses`, which has capacity for every request that may
-    /// be open.
-    StreamOpened { reply_to: ReplyTo, responses: mpsc::Sender<PeerResult> },
-    /// A stream of appends has ended.
+    /// A stream of appends or pulses was opened.
+    StreamOpened { reply_to: ReplyTo, stream: PeerStream },
+    /// Such a stream has ended.
     StreamEnded { reply_to: ReplyTo, in_order: bool },
     /// A request on an open stream.
     Append { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, weight: OwnedSemaphorePermit },
@@ -52,6 +53,17 @@ pub(crate) enum PeerEvent {
     Removal { node: NodeId, added_index: Option<LogIndex>, respond: oneshot::Sender<Option<Refusal>> },
     /// An event that goes to the node unchanged.
     Event(Event),
+}
+
+/// A peer's stream of appends or pulses.
+#[derive(Debug)]
+pub(crate) struct PeerStream {
+    /// For appends: has capacity for every request that may be open. Weak: when the stream's reader is gone, the responses
+    /// end too, and the peer notices.
+    pub(crate) responses: Option<mpsc::WeakSender<PeerResult>>,
+    /// The sending peer, once a message has named it.
+    pub(super) from: Option<NodeId>,
+    pub(super) activity: Activity,
 }
 
 /// Where the response to a call goes.
@@ -134,14 +146,9 @@ impl PeerHandle {
         &self.has_clients
     }
 
-    /// Reports that a peer is found at none of its URLs.
+    /// Reports that there is no link to a peer.
     pub(crate) async fn unreachable(&self, to: NodeId) -> Result<(), ActorGone> {
         self.send(PeerEvent::Event(Event::Unreachable { to })).await
-    }
-
-    /// Reports that the pulse of a peer has stopped, or is not missed any more.
-    pub(crate) async fn pulse(&self, from: NodeId, has_stopped: bool) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::Pulse { from, has_stopped })).await
     }
 
     /// The name of this peer, if the node knows it.
@@ -179,13 +186,26 @@ impl PeerHandle {
     ///
     /// # Errors
     /// [`ActorGone`]
-    pub async fn stream_opened(&self, responses: mpsc::Sender<PeerResult>) -> Result<ReplyTo, ActorGone> {
+    pub async fn stream_opened(
+        &self,
+        responses: &mpsc::Sender<PeerResult>,
+        activity: Activity,
+    ) -> Result<ReplyTo, ActorGone> {
+        self.open(PeerStream { responses: Some(responses.downgrade()), from: None, activity }).await
+    }
+
+    /// Reports a new stream of pulses.
+    pub(crate) async fn pulses_opened(&self, from: NodeId, activity: Activity) -> Result<ReplyTo, ActorGone> {
+        self.open(PeerStream { responses: None, from: Some(from), activity }).await
+    }
+
+    async fn open(&self, stream: PeerStream) -> Result<ReplyTo, ActorGone> {
         let reply_to = self.next_reply_to();
-        self.send(PeerEvent::StreamOpened { reply_to, responses }).await?;
+        self.send(PeerEvent::StreamOpened { reply_to, stream }).await?;
         Ok(reply_to)
     }
 
-    /// Reports the end of a stream of appends, in order or not.
+    /// Reports the end of a stream of appends or pulses, in order or not.
     ///
     /// # Errors
     /// [`ActorGone`]

@@ -156,7 +156,7 @@ type Responses = (mpsc::Sender<PeerResult>, mpsc::Receiver<PeerResult>);
 /// A stream of appends, with one heartbeat from this peer on it. The service holds both ends of the responses.
 async fn stream(peers: &PeerHandle, from: NodeId) -> (ReplyTo, Responses) {
     let (responses, answered) = mpsc::channel(4);
-    let reply_to = peers.stream_opened(responses.clone()).await.unwrap();
+    let reply_to = peers.stream_opened(&responses, Activity::default()).await.unwrap();
     let heartbeat = AppendRequest {
         term: Term::new(1),
         leader: from,
@@ -209,7 +209,7 @@ async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
 
     // No message has named the peer of this stream.
     let (responses, _answered) = mpsc::channel(4);
-    let silent = peers.stream_opened(responses).await.unwrap();
+    let silent = peers.stream_opened(&responses, Activity::default()).await.unwrap();
     peers.stream_ended(silent, false).await.unwrap();
     assert_eq!(lost(&mut actor), []);
 }

@@ -224,6 +224,7 @@ fn core(append: &AppendRequest) -> raft::AppendEntries {
         request_id: append.request_id,
         read_round: append.read_round,
         is_notice: false,
+        trails_entries: false,
         clipped: false,
     }
 }

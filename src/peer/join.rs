@@ -538,12 +538,10 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
-    type PulseStream = EmptyStream<v1::PulseResponse>;
-
     async fn pulse(
         &self,
         _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<Self::PulseStream>, Status> {
+    ) -> Result<Response<v1::PulseResponse>, Status> {
         Err(Self::not_yet())
     }
 

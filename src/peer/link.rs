@@ -1,16 +1,18 @@
 //! The link to one peer: a task that connects, delivers the contents of its [`Outbox`], and brings back
 //! responses.
 //!
-//! It has one connection, with one bidirectional stream of appends and one of forwarded requests; vote
-//! requests are single calls. Each kind leaves the outbox on its own, so that entries that must be read from
-//! disk hold up only entries, and requests that the leader accepts slowly hold up only requests.
+//! It has two connections. The *data* connection carries a stream of entries and a stream of forwarded requests, which
+//! can take seconds on a slow network. The *control* connection carries a stream of heartbeats and single calls for
+//! votes, which must never queue behind those. Each kind also leaves the outbox on its own, so that entries that must be
+//! read from disk hold up only entries, and requests that the leader accepts slowly hold up only requests.
 //!
 //! When any part of the link breaks, all of it is torn down, and the core learns that messages in flight are lost.
 //! Forwarded requests that had left have an unknown outcome; the others are handed back. Then the link looks for the peer
 //! again, at all of its URLs at the same time. The pause between two attempts at a URL doubles up to a bound.
 //!
-//! Over TLS, a link is made again from time to time, and when there are new certificates. Then nothing is lost: the peer first
-//! answers what was forwarded to it, and both streams end in order.
+//! A link that works is replaced when the peer's URL changes, and over TLS hourly and when there are new certificates. It
+//! keeps serving until its replacement is connected. Then the peer answers what was forwarded to it, and the streams end
+//! in order.
 //!
 //! When this node no longer needs a link to the peer, the actor closes the outbox. The link is then torn down in the
 //! same way, for good.
@@ -20,8 +22,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt};
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{DiskWatermark, Envelope, ForwardFailure, ForwardId, Introduction, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
@@ -49,10 +51,10 @@ use lograft_client::wording;
 /// looks for it there ([`crate::peer::join`]).
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
 
-/// How long a peer has at least to answer a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a peer has to answer a handshake. Pings detect a dead connection sooner.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Messages that may wait between this task and the connection: few, so that a heartbeat finds a short queue.
+/// Messages that may wait between this task and the connection: few, so that the outbox bounds the backlog.
 const WIRE_QUEUE: usize = 8;
 
 /// Flow control windows: large enough for everything the core allows in flight.
@@ -81,9 +83,11 @@ pub struct Link {
     pub(crate) round_trips: Histogram,
 }
 
-/// A connection with the peer, and what it has said.
+/// The connections of a link, and what the peer has said in the handshake.
 struct Session {
-    client: RaftClient<Channel>,
+    url: String,
+    data: RaftClient<Channel>,
+    control: RaftClient<Channel>,
     introduction: Introduction,
     /// What it has heard of this node's disk.
     heard: DiskWatermark,
@@ -104,10 +108,8 @@ enum Broken {
     OtherLife,
     #[error("this node needs no link to it any more")]
     Closed,
-    #[error("it has moved: it is looked for somewhere else now")]
-    Moved,
-    #[error("it is made again, with the certificates of today")]
-    Outdated,
+    #[error("two processes answer at its address")]
+    TwoProcesses,
     #[error(transparent)]
     ActorGone(#[from] ActorGone),
 }
@@ -121,29 +123,10 @@ type OpenForwards = Mutex<BTreeSet<ForwardId>>;
 impl Link {
     /// Connects and delivers until the outbox is closed, the actor has ended or the task is aborted.
     pub async fn run(self) {
-        let mut urls = self.urls.clone();
-        let mut told = false;
+        // Only the first failure of an outage is a warning.
+        let mut has_warned = false;
         loop {
-            let known = urls.borrow_and_update().clone();
-            let found = tokio::select! {
-                found = self.unless_closed(self.find(&known, &mut told)) => found,
-                Ok(()) = urls.changed() => continue,
-            };
-            let broken = match found {
-                Ok((Session { client, introduction, heard }, url)) => {
-                    info!(peer = %self.peer.name, url, "linked");
-                    let broken = match self.actor.handshake(self.peer.id, introduction, heard).await {
-                        Ok(()) => self.deliver(client, &url).await,
-                        Err(gone) => gone.into(),
-                    };
-                    if !matches!(broken, Broken::ActorGone(_) | Broken::Closed | Broken::Outdated) {
-                        warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
-                    }
-                    told = true;
-                    broken
-                }
-                Err(broken) => broken,
-            };
+            let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
             match &broken {
                 Broken::ActorGone(_) => return,
                 Broken::Closed => {
@@ -151,25 +134,45 @@ impl Link {
                     return;
                 }
                 Broken::Status(status) => self.learn_of_removal(status).await,
-                Broken::Moved
-                | Broken::Outdated
-                | Broken::Connect(_)
+                Broken::Connect(_)
                 | Broken::Ended
                 | Broken::OtherNode { .. }
-                | Broken::OtherLife => {}
+                | Broken::OtherLife
+                | Broken::TwoProcesses => {}
             }
+            warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
+            has_warned = true;
             // If the outbox is closed meanwhile, the next attempt finds that out.
             tokio::time::sleep(BACKOFF.0).await;
         }
     }
 
-    /// Looks for the peer at all of its URLs at the same time, again and again, until it answers at one of them. Any of
-    /// them may be out of date, and whatever is there now may accept connections and say nothing. `told`: a failure was
-    /// logged already.
-    ///
-    /// # Errors
-    /// [`Broken::ActorGone`]
-    async fn find(&self, urls: &[String], told: &mut bool) -> Result<(Session, String), Broken> {
+    /// Finds the peer, and delivers over that session and its replacements until one breaks.
+    async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, Broken> {
+        self.actor.unreachable(self.peer.id).await?;
+        let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
+        loop {
+            info!(peer = %self.peer.name, url = session.url, "linked");
+            self.actor.handshake(self.peer.id, session.introduction.clone(), session.heard).await?;
+            session = self.deliver(session).await?;
+        }
+    }
+
+    /// Looks for the peer until it is found, and starts over when its URLs change.
+    async fn find(&self, has_warned: &mut bool) -> Session {
+        let mut urls = self.urls.clone();
+        loop {
+            let known = urls.borrow_and_update().clone();
+            tokio::select! {
+                session = self.find_at(&known, has_warned) => return session,
+                Ok(()) = urls.changed() => {}
+            }
+        }
+    }
+
+    /// Tries all URLs at the same time, again and again, until the peer answers at one of them. Any of them may be out of
+    /// date, and whatever is there now may accept connections and say nothing.
+    async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
         let mut attempts = FuturesUnordered::new();
         // The first URL is that of the configuration, and has a head start.
         let places = (0..).map(|place| BACKOFF.0 * place);
@@ -177,19 +180,15 @@ impl Link {
         let mut failures = BTreeMap::new();
         while let Some((url, pause, connected)) = attempts.next().await {
             let broken = match connected {
-                Ok(linked) => return Ok((linked, url.clone())),
-                Err(Broken::ActorGone(gone)) => return Err(gone.into()),
+                Ok(session) => return session,
                 Err(broken) => broken,
             };
             if let Broken::Status(status) = &broken {
                 self.learn_of_removal(status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
-            if failures.insert(url, format!("{url}: {broken}")).is_none() && failures.len() == urls.len() {
-                self.actor.unreachable(self.peer.id).await?;
-            }
-            // The first failure is news; repeated ones are noise.
-            if failures.len() == urls.len() && !std::mem::replace(told, true) {
+            failures.insert(url, format!("{url}: {broken}"));
+            if failures.len() == urls.len() && !std::mem::replace(has_warned, true) {
                 let broken = failures.values().cloned().collect::<Vec<_>>().join("; ");
                 warn!(peer = %self.peer.name, broken, "no link to the peer; retrying");
             }
@@ -234,14 +233,22 @@ impl Link {
         }
     }
 
+    /// Opens both connections of a link.
     async fn connect(&self, url: &str) -> Result<Session, Broken> {
-        let settings = |endpoint: Endpoint| {
-            endpoint
+        let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
+        if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
+            return Err(Broken::TwoProcesses);
+        }
+        let heard = wire::heard_from_wire(answer.heard);
+        Ok(Session { url: url.to_owned(), data, control, introduction: wire::introduction!(answer), heard })
+    }
+
+    /// Opens one connection, and checks in a handshake that it leads to the peer.
+    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), Broken> {
+        let settings = |endpoint| {
+            keep_alive(self.silence)(endpoint)
                 .initial_stream_window_size(WINDOW_BYTES)
                 .initial_connection_window_size(WINDOW_BYTES)
-                .http2_keep_alive_interval(self.silence)
-                .keep_alive_timeout(self.silence)
-                .keep_alive_while_idle(true)
         };
         let channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
         let mut client = RaftClient::new(channel)
@@ -265,78 +272,74 @@ impl Link {
             self.actor.refused().await?;
             return Err(Broken::OtherLife);
         }
-        let heard = wire::heard_from_wire(answer.heard);
-        Ok(Session { client, introduction: wire::introduction!(answer), heard })
+        Ok((client, answer))
     }
 
-    /// Opens the streams and serves them until one breaks or the peer has moved from this URL; then tears everything down.
-    async fn deliver(&self, client: RaftClient<Channel>, url: &str) -> Broken {
+    /// Serves a session until it breaks or its replacement is connected, and tears it down. Returns the replacement.
+    async fn deliver(&self, session: Session) -> Result<Session, Broken> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
-        let (dialer, peer) = (self.dialer.clone(), self.peer.name.clone());
-        let pulse =
-            Pulse { dialer, peer, url: url.to_owned(), envelope: self.envelope(), silence: self.silence };
+        let (dialer, peer, url) = (self.dialer.clone(), self.peer.name.clone(), session.url.clone());
+        let pulse = Pulse { dialer, peer, url, envelope: self.envelope(), silence: self.silence };
         let served = async {
             tokio::select! {
                 never = pulse.while_leading(self.actor.leads().subscribe()) => match never {},
-                served = self.serve(client, &outstanding) => served,
-                () = self.moved_from(url) => Err(Broken::Moved),
+                served = self.serve(session, &outstanding) => served,
             }
         };
-        let broken = match self.unless_closed(served).await {
-            Ok(never) => match never {},
-            Err(broken) => broken,
-        };
-        match self.tear_down(outstanding, &broken).await {
-            Ok(()) => broken,
-            Err(gone) => gone.into(),
-        }
+        let served = self.unless_closed(served).await;
+        self.tear_down(outstanding, served.as_ref().err()).await?;
+        served
     }
 
-    async fn serve(
-        &self,
-        mut client: RaftClient<Channel>,
-        outstanding: &OpenForwards,
-    ) -> Result<Never, Broken> {
-        let (appends, append_queue) = mpsc::channel(WIRE_QUEUE);
+    /// Waits until the session at `url` should be replaced, and connects its replacement.
+    async fn replacement(&self, url: &str) -> Session {
+        tokio::select! {
+            () = self.moved_from(url) => {}
+            () = self.dialer.outdated() => {}
+        }
+        self.find(&mut false).await
+    }
+
+    async fn serve(&self, session: Session, outstanding: &OpenForwards) -> Result<Session, Broken> {
+        let Session { url, mut data, mut control, .. } = session;
+        let replacement = self.replacement(&url).boxed();
+        let (heartbeats, heartbeat_queue) = mpsc::channel(WIRE_QUEUE);
+        let (entries, entry_queue) = mpsc::channel(WIRE_QUEUE);
         let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
-        // The latest heartbeat, and when it left.
         let beat = Mutex::new((0, Instant::now()));
-        let mut append_answers = client.append_entries(ReceiverStream::new(append_queue)).await?.into_inner();
-        let forward_stream = wire::forward_stream(
-            ReceiverStream::new(forward_queue),
-            self.introduction.settled().feature_level,
-        );
-        let forward_answers = client.forward(forward_stream).await?.into_inner();
-        {
+        let level = self.introduction.settled().feature_level;
+        let mut forwarder = data.clone();
+        let (heartbeat_answers, entry_answers, forward_answers) = tokio::try_join!(
+            control.append_entries(ReceiverStream::new(heartbeat_queue)),
+            data.append_entries(ReceiverStream::new(entry_queue)),
+            forwarder.forward(wire::forward_stream(ReceiverStream::new(forward_queue), level)),
+        )?;
+        let mut answers = stream::select(heartbeat_answers.into_inner(), entry_answers.into_inner());
+        let next = {
             let mut others = pin!(async {
                 tokio::try_join!(
-                    self.deliver_urgent(client, &appends, &beat),
-                    self.deliver_entries(&appends),
-                    self.bring_back_appends(&mut append_answers, &beat),
-                    self.bring_back_forwards(forward_answers, outstanding),
+                    self.deliver_urgent(control, &heartbeats, &beat),
+                    self.deliver_entries(&entries),
+                    self.bring_back_appends(&mut answers, &beat),
+                    self.bring_back_forwards(forward_answers.into_inner(), outstanding),
                 )
                 .map(|(never, ..)| never)
             });
-            {
-                let forwarding = pin!(self.deliver_forwards(forwards, outstanding));
-                tokio::select! {
-                    broken = &mut others => return broken,
-                    broken = forwarding => return broken,
-                    () = self.dialer.outdated() => {}
-                }
-            }
-            // The peer hears that no more is forwarded, and ends that stream after its last response. Heartbeats go on. What is
-            // to be forwarded waits meanwhile, so there is a limit.
-            match timeout(self.silence, others).await {
-                Ok(Err(Broken::Ended)) | Err(_) => {}
-                Ok(broken) => return broken,
-            }
-        }
-        // A stream of appends that ends in order does not tell the peer that this node has died.
-        drop(appends);
-        let _ = timeout(self.silence / 4, self.bring_back_appends(&mut append_answers, &beat)).await;
-        Err(Broken::Outdated)
+            let next = tokio::select! {
+                Err(broken) = &mut others => return Err(broken),
+                Err(broken) = self.deliver_forwards(forwards, outstanding) => return Err(broken),
+                next = replacement => next,
+            };
+            // The stream of forwarded requests is closed now, and the peer ends it after its last response. Heartbeats
+            // continue, but new requests wait, so there is a limit.
+            let _ = timeout(self.silence, others).await;
+            next
+        };
+        // Streams that end in order do not make the peer suspect this node.
+        drop((heartbeats, entries));
+        let _ = timeout(self.silence / 4, self.bring_back_appends(&mut answers, &beat)).await;
+        Ok(next)
     }
 
     async fn deliver_urgent(
@@ -386,8 +389,7 @@ impl Link {
         }
     }
 
-    /// A separate call with a timeout. There is one per election, and elections are an election timeout
-    /// apart.
+    /// A separate call with a timeout. The election backoff bounds how many are open.
     fn ask_for_vote(&self, mut client: RaftClient<Channel>, vote: RequestVote) {
         let port = self.actor.clone();
         let peer = self.peer.id;
@@ -475,10 +477,10 @@ impl Link {
 
     async fn bring_back_appends(
         &self,
-        answers: &mut Streaming<v1::AppendEntriesResponse>,
+        answers: &mut (impl Stream<Item = Result<v1::AppendEntriesResponse, Status>> + Unpin),
         beat: &Beat,
     ) -> Result<Never, Broken> {
-        while let Some(answer) = answers.message().await? {
+        while let Some(answer) = answers.next().await.transpose()? {
             let (id, left_at) = *beat.lock().unwrap_or_else(PoisonError::into_inner);
             if id == answer.request_id {
                 self.round_trips.observe(left_at.elapsed().as_secs_f64());
@@ -500,7 +502,7 @@ impl Link {
         let mut report = self.actor.reserve().await?;
         while let Some(answer) = answers.message().await? {
             let id = ForwardId(answer.id);
-            // Ignore a response to a request that was never sent or already has one.
+            // Ignore keepalives, and a response to a request that was never sent or already has one.
             if outstanding.lock().unwrap_or_else(PoisonError::into_inner).remove(&id) {
                 report.forward_done(id, wire::forward_response_from_wire(answer, &self.peer.name));
                 report = self.actor.reserve().await?;
@@ -509,15 +511,19 @@ impl Link {
         Err(Broken::Ended)
     }
 
-    async fn tear_down(&self, outstanding: OpenForwards, broken: &Broken) -> Result<(), ActorGone> {
+    async fn tear_down(&self, outstanding: OpenForwards, broken: Option<&Broken>) -> Result<(), ActorGone> {
         for forward in self.outbox.link_down() {
             self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
         }
         for id in outstanding.into_inner().unwrap_or_else(PoisonError::into_inner) {
             let failure = match broken {
-                Broken::Status(status) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
-                broken => {
+                Some(Broken::Status(status)) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
+                Some(broken) => {
                     let reason = format!("the link to the leader {} broke: {broken}", self.peer.name);
+                    ForwardFailure::Lost { reason }
+                }
+                None => {
+                    let reason = format!("the link to the leader {} was replaced", self.peer.name);
                     ForwardFailure::Lost { reason }
                 }
             };
@@ -532,6 +538,13 @@ impl Link {
 
     fn envelope(&self) -> Envelope {
         self.actor.envelope_to(self.peer.id)
+    }
+}
+
+/// Pings a connection on which nothing has arrived for `silence`, and closes it if the ping takes as long again.
+pub(super) fn keep_alive(silence: Duration) -> impl FnOnce(Endpoint) -> Endpoint {
+    move |endpoint| {
+        endpoint.http2_keep_alive_interval(silence).keep_alive_timeout(silence).keep_alive_while_idle(true)
     }
 }
 
@@ -556,7 +569,7 @@ async fn respond(
 }
 
 /// The result of a loop that ends only with an error.
-enum Never {}
+type Never = std::convert::Infallible;
 
 #[cfg(test)]
 mod tests;

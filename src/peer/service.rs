@@ -14,7 +14,7 @@ use lograft_raft as raft;
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -23,19 +23,18 @@ use tracing::{debug, info, warn};
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
 use super::proof::{Proof, Registry};
-use super::pulse::OPEN_PULSES;
 use super::receiver::Receiver;
 use super::seal::is_sealed;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;
-use crate::actor::{ActorGone, ForwardResult, NodeHandle, PeerHandle};
+use crate::actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle};
 use crate::api::{Api, check};
 use crate::observe::rate_limited_log::RecentLines;
 use crate::peer::join::{Caller, Newcomer, Verdict, judge};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
-use crate::tasks::spawn;
+use crate::tasks::{done, spawn};
 
 /// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -94,7 +93,7 @@ impl RaftService {
             api: None,
             dialer,
             probation_ends,
-            election_timeout: Duration::ZERO,
+            election_timeout: Duration::from_secs(1),
             receiver,
             said,
             stopping,
@@ -109,7 +108,7 @@ impl RaftService {
         Self { registry: Some(Arc::new(registry)), ..self }
     }
 
-    /// The same for a node with this election timeout. A long one makes it patient with a leader's pulse, too.
+    /// The same for a node with this election timeout.
     pub(crate) fn with_election_timeout(self, election_timeout: Duration) -> Self {
         Self { election_timeout, ..self }
     }
@@ -404,19 +403,21 @@ impl Raft for RaftService {
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let most = self.limits().max_stream_requests;
-        Ok(Response::new(appends::open(self.actor.clone(), proof, request.into_inner(), most).await?))
+        let activity = Activity::from_request(&request);
+        Ok(Response::new(
+            appends::open(self.actor.clone(), proof, activity, request.into_inner(), most).await?,
+        ))
     }
-
-    type PulseStream = BoxStream<v1::PulseResponse>;
 
     async fn pulse(
         &self,
         request: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<Self::PulseStream>, Status> {
+    ) -> Result<Response<v1::PulseResponse>, Status> {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
-        let (echoes, queue) = mpsc::channel(OPEN_PULSES);
-        spawn(pulses::receive(self.clone(), proof, request.into_inner(), echoes));
-        Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
+        let activity = Activity::from_request(&request);
+        // A task of its own: this future is dropped when the connection breaks, and the actor must learn of that.
+        done(tokio::spawn(pulses::receive(self.clone(), proof, activity, request.into_inner()))).await?;
+        Ok(Response::new(v1::PulseResponse {}))
     }
 
     async fn request_vote(
@@ -469,6 +470,13 @@ impl Raft for RaftService {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
         });
+        // The sender's pings queue behind its entries, so on a slow link they cannot show that the connection works.
+        let mut keepalives =
+            interval_at(Instant::now() + self.election_timeout / 4, self.election_timeout / 4);
+        keepalives.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let responses = responses
+            .timeout_repeating(keepalives)
+            .map(|response| response.unwrap_or_else(|_| Ok(v1::ForwardResponse::default())));
         let stopping = self.stopping.clone();
         // Evaluated once all responses have been delivered.
         let end = std::iter::once_with(move || stopping.borrow().then(|| Err(wire::took_no_more())));

@@ -94,6 +94,8 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, Snaps
 pub(super) struct Stream<Q, A> {
     pub(super) requests: Streaming<Q>,
     pub(super) answers: mpsc::Sender<Result<A, Status>>,
+    /// Identifies its connection.
+    remote: Option<std::net::SocketAddr>,
 }
 
 pub(super) type Appends = Stream<v1::AppendEntriesRequest, v1::AppendEntriesResponse>;
@@ -119,7 +121,7 @@ struct Peer {
     says: Says,
     /// Where it is served.
     url: Arc<OnceLock<String>>,
-    /// A permit for each stream of appends that may open.
+    /// A permit for each stream that may open.
     open: Arc<Semaphore>,
     handshakes: mpsc::Sender<v1::HandshakeRequest>,
     appends: mpsc::Sender<Appends>,
@@ -175,7 +177,7 @@ impl Raft for Peer {
         let may_open = self.open.acquire().await.map_err(|_| Status::unavailable("the peer stops"))?;
         may_open.forget();
         let (answers, answered) = mpsc::channel(16);
-        let stream = Stream { requests: request.into_inner(), answers };
+        let stream = Stream { remote: request.remote_addr(), requests: request.into_inner(), answers };
         self.appends.send(stream).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(answered)))
     }
@@ -201,13 +203,11 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
-    type PulseStream = ReceiverStream<Result<v1::PulseResponse, Status>>;
-
     async fn pulse(
         &self,
         _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<Self::PulseStream>, Status> {
-        Err(Status::unimplemented("like an older version"))
+    ) -> Result<Response<v1::PulseResponse>, Status> {
+        Err(Status::unimplemented("this peer takes no pulses"))
     }
 
     type ForwardStream = ReceiverStream<Result<v1::ForwardResponse, Status>>;
@@ -216,8 +216,9 @@ impl Raft for Peer {
         &self,
         request: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
+        self.open.acquire().await.map_err(|_| Status::unavailable("the peer stops"))?.forget();
         let (answers, answered) = mpsc::channel(16);
-        let stream = Stream { requests: request.into_inner(), answers };
+        let stream = Stream { remote: request.remote_addr(), requests: request.into_inner(), answers };
         self.forwards.send(stream).await.map_err(|_| Status::unavailable("the test is over"))?;
         Ok(Response::new(ReceiverStream::new(answered)))
     }
@@ -235,21 +236,28 @@ impl Raft for Peer {
 /// A peer that is served, and what arrives there.
 pub(super) struct AtPeer {
     pub(super) url: String,
-    /// A permit for each stream of appends that may open.
+    /// A permit for each stream that may open.
     pub(super) open: Arc<Semaphore>,
     pub(super) handshakes: mpsc::Receiver<v1::HandshakeRequest>,
     pub(super) appends: mpsc::Receiver<Appends>,
     pub(super) forwards: mpsc::Receiver<Forwards>,
+    /// The latest link's stream of entries.
+    pub(super) entries: Option<Appends>,
     _stop: oneshot::Sender<()>,
 }
 
 impl AtPeer {
-    /// A link opens its streams.
+    /// A link opens its streams. Returns those for heartbeats and forwarded requests, and keeps the one for entries.
     pub(super) async fn opened(&mut self) -> (Appends, Forwards) {
-        self.open.add_permits(1);
-        let appends = timeout(PATIENCE, self.appends.recv()).await.expect("in time").expect("appends");
+        self.open.add_permits(3);
         let forwards = timeout(PATIENCE, self.forwards.recv()).await.expect("in time").expect("forwards");
-        (appends, forwards)
+        let mut heartbeats = None;
+        for _ in 0..2 {
+            let appends = timeout(PATIENCE, self.appends.recv()).await.expect("in time").expect("appends");
+            let kind = if appends.remote == forwards.remote { &mut self.entries } else { &mut heartbeats };
+            *kind = Some(appends);
+        }
+        (heartbeats.expect("heartbeats have a connection of their own"), forwards)
     }
 }
 
@@ -268,7 +276,7 @@ pub(super) async fn peer(says: Says) -> AtPeer {
     };
     let (url, stop) = serve(peer).await;
     let url = own_url.get_or_init(|| url).clone();
-    AtPeer { url, open, handshakes, appends, forwards, _stop: stop }
+    AtPeer { url, open, handshakes, appends, forwards, entries: None, _stop: stop }
 }
 
 pub(super) async fn next<Q, A>(stream: &mut Stream<Q, A>) -> Q {

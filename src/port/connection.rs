@@ -40,6 +40,7 @@ use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
 use super::{Audience, Port};
+use crate::actor::Activity;
 use crate::api::ApiError;
 use crate::api::caller::Caller;
 use crate::budget::{ConnectionBudget, MAX_HEADER_BYTES, RequestTicket};
@@ -198,10 +199,18 @@ async fn serve_stream(
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
     let mut preface = Preface::new(&port, Arc::clone(&budget));
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
-    let stream = InspectReader::new(stream, move |bytes: &[u8]| preface.hear(bytes));
+    let activity = (port.audience == Audience::Peers).then(Activity::default);
+    let recorded = activity.clone();
+    let stream = InspectReader::new(stream, move |bytes: &[u8]| {
+        if let Some(activity) = recorded.as_ref().filter(|_| !bytes.is_empty()) {
+            activity.record();
+        }
+        preface.hear(bytes);
+    });
     let stream = PacedStream::new(stream, Arc::clone(&budget));
     let is_client = port.audience == Audience::Clients;
-    let bounded = BudgetedRoutes { port, remote, budget: Arc::clone(&budget), leaving: Arc::clone(&leaving) };
+    let bounded =
+        BudgetedRoutes { port, remote, activity, budget: Arc::clone(&budget), leaving: Arc::clone(&leaving) };
     let routes = Handler::Routes(Box::new(bounded));
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
@@ -357,6 +366,8 @@ fn add_date<B>(response: &mut Response<B>) {
 struct BudgetedRoutes {
     port: Port,
     remote: Remote,
+    /// On the peer port.
+    activity: Option<Activity>,
     budget: Arc<ConnectionBudget>,
     /// The connection ends with the next response.
     leaving: Arc<AtomicBool>,
@@ -369,6 +380,9 @@ impl BudgetedRoutes {
         let (mut head, body) = request.into_parts();
         if let (Some(certificate), Audience::Peers) = (&self.remote.certificate, self.port.audience) {
             head.extensions.insert(Arc::clone(certificate));
+        }
+        if let Some(activity) = &self.activity {
+            head.extensions.insert(activity.clone());
         }
         let (timeout, method) = (self.port.body_timeout(head.uri.path()), is_grpc.then(|| head.uri.path()));
         if self.port.is_stream_of_client(head.uri.path()) {

@@ -52,10 +52,6 @@ pub use error::StartError;
 /// over leadership takes an election timeout at most, and the actor then answers requests for two seconds at most.
 const STOP_PATIENCE: Duration = Duration::from_secs(3);
 
-/// A node that has just started may campaign after this many heartbeat intervals without a leader, instead of after an
-/// election timeout.
-const START_HEARTBEATS: u32 = 3;
-
 /// The most threads that serve clients by default. With more, the one actor would be the bottleneck.
 const MAX_CLIENT_THREADS: usize = 4;
 
@@ -366,8 +362,6 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         limits,
         raft: raft::Config {
             election_timeout_ticks: ticks(election_timeout_ms),
-            head_start_ticks: ticks(election_timeout_ms)
-                .saturating_sub(START_HEARTBEATS * ticks(heartbeat_interval_ms)),
             heartbeat_ticks: ticks(heartbeat_interval_ms),
             max_append_bytes: limits.max_append_bytes,
             max_append_entries: limits.max_append_entries,

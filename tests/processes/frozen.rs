@@ -43,14 +43,14 @@ async fn a_frozen_leader_is_replaced_before_any_election_timeout() {
     let leader = cluster.leader().await;
     let followers = [1, 2].map(|next| &cluster.nodes[(leader + next) % 3]);
     for follower in followers {
-        follower.eventually_logs("follows the pulse of a leader").await;
+        follower.eventually_sets("k", "u").await;
     }
     cluster.nodes[leader].freeze();
     let frozen_at = tokio::time::Instant::now();
     for follower in followers {
         follower.eventually_sets("k", "v").await;
     }
-    // A fifth of it is needed. Without the pulse, nobody would have asked for a vote yet.
+    // Two fifths of it are needed. Without the failure detector, no follower would have asked for a vote yet.
     assert!(frozen_at.elapsed().as_secs() < 7, "{}", followers[0].log_tail());
     cluster.nodes[leader].thaw();
     cluster.nodes[leader].eventually_gets("k", |value| value == Some("v")).await;

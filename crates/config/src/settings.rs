@@ -218,7 +218,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("100ms"),
-        help: "How often a leader sends heartbeats (10ms to 10s; a bare number is milliseconds)",
+        help: "How often a leader sends heartbeats, and the first step of the election backoff; set it above the round trip between members (10ms to 10s; a bare number is milliseconds)",
     },
     Setting {
         group: TIMING,
@@ -226,7 +226,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("1s"),
-        help: "How long a node waits for a leader before it asks for votes; a fifth of it, and 200ms at least, for one that is frozen or cut off (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
+        help: "How long a node waits for a leader before it asks for votes; two fifths of it, and 400ms at least, for one that is frozen or cut off (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
     },
     Setting {
         group: LOGGING,

@@ -7,6 +7,12 @@ use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 use crate::database_file::SnapshotInfo;
 use crate::limits::Limits;
 
+/// The shortest timeout of the failure detector.
+///
+/// 400 ms: after packets were lost for 150 ms, TCP may wait another 200 ms before it retransmits, and pulses are 50 ms
+/// apart. A container that has used up its CPU quota pauses for up to 100 ms.
+const MIN_LEADER_TIMEOUT_MS: u64 = 400;
+
 /// What a node must know about itself.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -68,6 +74,13 @@ impl NodeConfig {
 
     pub(crate) fn election_timeout_ms(&self) -> u64 {
         u64::from(self.raft.election_timeout_ticks) * self.tick_ms
+    }
+
+    /// A follower suspects a leader from which nothing has arrived for this long: two fifths of the election timeout, and
+    /// at least [`MIN_LEADER_TIMEOUT_MS`]. The pre-votes that follow give the leader one more round trip.
+    pub(crate) fn leader_timeout_ticks(&self) -> u32 {
+        let shortest = u32::try_from(MIN_LEADER_TIMEOUT_MS / self.tick_ms).expect("at most 400");
+        (self.raft.election_timeout_ticks * 2 / 5).max(shortest)
     }
 
     /// Of ticks that come together, leases and requests count no more than this: half an election timeout.

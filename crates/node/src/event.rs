@@ -69,17 +69,15 @@ pub enum Event {
         /// What the process there says about itself.
         process: Process,
     },
-    /// This node finds a peer at none of its URLs. That holds until [`Event::Linked`].
+    /// This node has no link to a peer and is dialing it. That holds until [`Event::Linked`].
     Unreachable {
         /// The peer.
         to: NodeId,
     },
-    /// The pulse of a leader has stopped, or is not missed any more.
-    Pulse {
-        /// Whose it is.
+    /// Bytes have arrived from a peer, though perhaps no whole request.
+    Heard {
+        /// The peer.
         from: NodeId,
-        /// It is overdue.
-        has_stopped: bool,
     },
     /// A node was refused because another process runs with the same data directory.
     CopyRefused {

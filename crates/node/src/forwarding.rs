@@ -22,8 +22,6 @@ use crate::request::RequestError;
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
     leader: Option<NodeId>,
-    /// The leader before that one, and the requests that it had not answered when it was replaced.
-    former: Option<(NodeId, Vec<ForwardId>)>,
     is_refused: bool,
     /// Since the last tick, a write was sent to a leader that had refused one.
     has_asked: bool,
@@ -61,20 +59,11 @@ impl Forwarding {
         of_peers.map(|(id, _)| id).collect()
     }
 
-    /// Notes who leads now, which may be this node. Returns the former leader, if the leader has changed.
-    pub(crate) fn led_by(&mut self, leader: NodeId, pending: &Pending) -> Option<NodeId> {
-        let former = self.leader.replace(leader);
-        if former == Some(leader) {
-            return None;
+    /// Notes who leads now, which may be this node.
+    pub(crate) fn led_by(&mut self, leader: NodeId) {
+        if self.leader.replace(leader) != Some(leader) {
+            self.is_refused = false;
         }
-        self.is_refused = false;
-        self.former = former.map(|former| (former, pending.open_forwards()));
-        former
-    }
-
-    /// The requests that were open when this leader was replaced, if it was the last one. They are returned once.
-    pub(crate) fn left_with(&mut self, leader: NodeId) -> Vec<ForwardId> {
-        self.former.take_if(|(former, _)| *former == leader).map(|(_, open)| open).unwrap_or_default()
     }
 
     /// Moves the parked requests on to this leader. Returns the messages for it.

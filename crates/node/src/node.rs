@@ -39,9 +39,9 @@ use crate::cache::EntryCache;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::deletion_expiry::DeletionExpiry;
-use crate::doubt::Doubt;
 use crate::event::{Effects, Event};
 use crate::failure::refuse;
+use crate::failure_detector::{FailureDetector, MAX_JOINED_TICKS};
 use crate::forwarding::Forwarding;
 use crate::handover::Fitness;
 use crate::leases::LeaseClock;
@@ -71,7 +71,7 @@ pub struct Node {
     memberships: Memberships,
     reconfiguration: Reconfiguration,
     peers: Peers,
-    doubt: Doubt,
+    detector: FailureDetector,
     fitness: Fitness,
     lease_clock: LeaseClock,
     deletion_expiry: DeletionExpiry,
@@ -105,7 +105,7 @@ impl Node {
             memberships,
             reconfiguration: Reconfiguration::new(config.seed),
             peers: Peers::new(config.identity.node),
-            doubt: Doubt::default(),
+            detector: FailureDetector::default(),
             fitness: Fitness::default(),
             lease_clock: LeaseClock::default(),
             deletion_expiry: DeletionExpiry::default(),
@@ -168,10 +168,7 @@ impl Node {
     fn on_event(&mut self, event: Event, effects: &mut Effects) {
         match event {
             // Time has passed.
-            Event::Ticks(count) => {
-                self.on_ticks(count, effects);
-                self.review_doubt(count, effects);
-            }
+            Event::Ticks(count) => self.on_ticks(count, effects),
             // The log has flushed, or its credit has changed.
             Event::Log(report) => self.on_log(&report, effects),
             // A peer's request is checked first; only the core looks at its term.
@@ -181,20 +178,24 @@ impl Node {
             // A response from a peer.
             Event::PeerResponse { envelope, response } => self.on_peer_response(envelope, response, effects),
             // A peer is probably dead.
-            Event::StreamLost { from } => self.on_disconnected(from, Input::StreamLost { from }, effects),
+            Event::StreamLost { from } => {
+                self.peers.disconnected(from);
+                self.detector.stream_lost(from);
+                self.detect_failure(effects);
+            }
+            // A peer is alive.
+            Event::Heard { from } => self.on_heard(from, effects),
             // The messages on their way to a peer are lost.
-            Event::LinkLost { to } => self.on_disconnected(to, Input::LinkLost { to }, effects),
-            // This node has reached a peer.
+            Event::LinkLost { to } => {
+                self.peers.disconnected(to);
+                self.step(Input::LinkLost { to }, StepPayloads::Nothing, effects);
+            }
+            // This node has reached a peer, or is looking for it.
             Event::Linked { to, process } => {
                 self.peers.linked(to, process);
-                self.doubt.set_reachable(to, true);
+                self.detector.set_reachable(to, true);
             }
-            // Either may speak against the leader.
-            Event::Unreachable { to } => self.doubt.set_reachable(to, false),
-            Event::Pulse { from, has_stopped } => {
-                self.doubt.set_pulse(from, has_stopped);
-                self.review_doubt(0, effects);
-            }
+            Event::Unreachable { to } => self.detector.set_reachable(to, false),
             // Two processes run with one data directory.
             Event::CopyRefused { from, introduction } => {
                 self.peers.remember_copy(from, introduction, self.pending.now_ms());
@@ -247,6 +248,10 @@ impl Node {
         for joined in 0..count.min(self.config.max_joined_ticks()) {
             if joined < self.config.max_core_ticks() {
                 self.step(Input::Tick, StepPayloads::Nothing, effects);
+            }
+            if joined < MAX_JOINED_TICKS {
+                self.detector.tick();
+                self.detect_failure(effects);
             }
             self.tick(effects);
         }

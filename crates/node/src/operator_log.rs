@@ -116,6 +116,12 @@ impl OperatorLog {
     }
 }
 
+/// The failure detector has begun to suspect the leader.
+pub(crate) fn leader_suspected(view: ClusterView<'_>) {
+    let leader = view.raft.term_leader().map_or("none", |id| view.name_of(id));
+    warn!(node = %view.config.name, leader, "the leader is disconnected, silent or unreachable; asking for pre-votes");
+}
+
 /// A member has lost entries that it had acknowledged.
 pub(crate) fn entries_lost(view: ClusterView<'_>, loss: raft::Loss) {
     warn!(

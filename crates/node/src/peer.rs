@@ -102,6 +102,7 @@ impl AppendRequest {
             request_id: self.request_id,
             read_round: self.read_round,
             is_notice: false,
+            trails_entries: false,
             clipped,
         }
     }

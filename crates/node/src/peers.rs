@@ -212,11 +212,6 @@ impl Peers {
         }
     }
 
-    /// For how long nothing has come from this node. `None`: no connection with it is known.
-    pub(crate) fn silent_ms(&self, id: NodeId, now_ms: u64) -> Option<u64> {
-        Some(now_ms - self.introductions.get(&id)?.last_heard_ms?)
-    }
-
     /// A peer has responded to this node as the leader. Remembers what it has acknowledged, as far as that is
     /// committed: such entries are never replaced.
     pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {

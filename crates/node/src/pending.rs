@@ -166,6 +166,7 @@ pub(crate) struct Pending {
     handing_over: BTreeSet<WaiterId>,
     changing: BTreeSet<WaiterId>,
     next_waiter: u64,
+    /// Never 0, which marks a keepalive on the wire.
     next_forward: u64,
     next_read: u64,
 }
@@ -185,7 +186,7 @@ impl Pending {
             handing_over: BTreeSet::new(),
             changing: BTreeSet::new(),
             next_waiter: 0,
-            next_forward: 0,
+            next_forward: 1,
             next_read: 0,
         }
     }

@@ -50,16 +50,11 @@ pub enum Input {
         /// The last write that the flush covered.
         write: WriteSeq,
     },
-    /// The stream on which this peer sent its appends ended without an orderly close: the peer is probably dead.
-    StreamLost {
-        /// The peer.
-        from: NodeId,
-    },
-    /// Whether this node wants another leader than that of its term, whatever it hears from that one. While it does, it
-    /// takes entries as before, but campaigns and votes as if the leader's stream were lost. A doubt ends with the term.
-    Doubt {
-        /// It does.
-        is_doubted: bool,
+    /// The caller's failure detector has begun or ceased to suspect the leader of the current term. A node that suspects
+    /// its leader still takes entries from it, but campaigns and votes as if it had none. A suspicion ends with the term.
+    Suspect {
+        /// The new verdict.
+        is_suspected: bool,
     },
     /// The link to this peer broke: everything in flight is lost and will not be answered. A transfer of a database
     /// file has a connection of its own and may go on.

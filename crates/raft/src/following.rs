@@ -6,11 +6,10 @@
 
 use lograft_types::{EntryId, LogIndex, NodeId, WriteSeq, mark};
 
+use super::Raft;
 use super::effects::{Effects, Halt, NewEntries};
-use super::election::Follower;
 use super::log_view::NoTerm;
 use super::message::{AppendEntries, AppendEntriesResponse, AppendResult, Outgoing, ReplyTo, Response};
-use super::{Raft, Role};
 
 impl Raft {
     /// A leader's entries, or its heartbeat.
@@ -74,12 +73,7 @@ impl Raft {
         }
         self.term_leader = Some(leader);
         self.fitness.leader_heard();
-        if self.timer.doubts_leader() && self.takes_part_in_elections() {
-            // Its timer runs on, and so does a round of pre-votes.
-            return Ok(());
-        }
-        self.role = Role::Follower(Follower::of(leader));
-        self.timer.leader_heard(&self.config, &mut self.rng);
+        self.leader_heard(leader);
         Ok(())
     }
 

@@ -46,8 +46,8 @@ pub(super) struct Fitness {
     loading: bool,
     /// Ticks since the log last reported a flush, while writes wait for one.
     flushing_ticks: u32,
-    /// Election timeouts that this node let pass without a campaign.
-    passed_timeouts: u32,
+    /// Ticks since a leader was heard, or since the last change of `full` or `loading`.
+    leaderless_ticks: u32,
 }
 
 /// Why a handover is refused.
@@ -82,7 +82,7 @@ pub enum HandoverRefusal {
 impl Fitness {
     pub(super) fn set_full(&mut self, full: bool) {
         self.full = full;
-        self.passed_timeouts = 0;
+        self.leaderless_ticks = 0;
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -91,7 +91,7 @@ impl Fitness {
 
     pub(super) fn set_loading(&mut self, loading: bool) {
         self.loading = loading;
-        self.passed_timeouts = 0;
+        self.leaderless_ticks = 0;
     }
 
     /// Whether anything but a slow flush keeps it from leading.
@@ -99,7 +99,8 @@ impl Fitness {
         self.full || self.leaving || self.loading
     }
 
-    pub(super) fn tick(&mut self, has_pending_writes: bool) {
+    pub(super) fn tick(&mut self, has_pending_writes: bool, leads: bool) {
+        self.leaderless_ticks = if leads { 0 } else { self.leaderless_ticks.saturating_add(1) };
         self.flushing_ticks = if has_pending_writes { self.flushing_ticks.saturating_add(1) } else { 0 };
     }
 
@@ -107,9 +108,8 @@ impl Fitness {
         self.flushing_ticks = 0;
     }
 
-    /// There is a leader, so the passed timeouts no longer count.
     pub(super) fn leader_heard(&mut self) {
-        self.passed_timeouts = 0;
+        self.leaderless_ticks = 0;
     }
 }
 
@@ -155,14 +155,14 @@ impl Raft {
         self.is_stuck() && self.as_leader().is_some_and(|leader| ticks.contains(&leader.outpaced_ticks))
     }
 
-    /// Whether the election timeout that has run out leads to a campaign. Where nobody else has a vote, it always does.
-    pub(super) fn may_campaign(&mut self) -> bool {
+    /// Whether this node may ask for pre-votes. The only voter always may.
+    pub(super) fn may_campaign(&self) -> bool {
         if self.can_lead() || self.is_only_voter() {
             return true;
         }
         mark!(CampaignLeft);
-        self.fitness.passed_timeouts = self.fitness.passed_timeouts.saturating_add(1);
-        !self.is_stuck() && self.fitness.passed_timeouts >= PASSED_TIMEOUTS
+        !self.is_stuck()
+            && self.fitness.leaderless_ticks >= PASSED_TIMEOUTS * self.config.election_timeout_ticks
     }
 
     /// On a leader: the node to which leadership is being handed over.

@@ -7,7 +7,7 @@
 //! ([`LogView`]), and effects refer to ranges.
 //!
 //! Where to read on:
-//! - `election`: timers, pre-votes and votes, who leads (paper §5.2, §5.4.1; thesis §9.6)
+//! - `election`: pre-votes and votes, who leads (paper §5.2, §5.4.1; thesis §9.6)
 //! - `replication`: the leader's side of the log (§5.3, §5.4.2), with one `progress` for each peer
 //! - `following`: the follower's side of the log
 //! - `installing`: replacing the log with a database file (§7)
@@ -27,7 +27,7 @@
 //! # Differences from the paper
 //! - A leader steps down if no majority responds (check-quorum, thesis §6.2), and candidates ask for pre-votes first.
 //! - A voter that hears from its leader refuses votes and keeps its term (thesis §4.2.3).
-//! - A follower whose leader's stream broke asks for pre-votes before its timeout.
+//! - A node without a trusted leader asks for pre-votes with randomized backoff, instead of after a random timeout.
 //! - A node installs a database file only if the file covers more than the node has committed. The core sees one
 //!   message for the whole transfer.
 //! - A node may start with the commit index that its disk proves, instead of 0.
@@ -69,7 +69,6 @@ pub use changes::ChangeRefusal;
 pub use config::{
     Config, DEFAULT_ELECTION_TIMEOUT_TICKS, DEFAULT_HEARTBEAT_TICKS, DEFAULT_MAX_APPEND_BYTES,
     DEFAULT_MAX_APPEND_ENTRIES, DEFAULT_MAX_INFLIGHT_BYTES, DEFAULT_MAX_INFLIGHT_MESSAGES,
-    DEFAULT_STREAM_LOSS_CAMPAIGNS, DEFAULT_STREAM_LOSS_DELAY_TICKS,
 };
 pub use effects::{Effects, Halt, Input, Loss, NewEntries, ReadId, ReadOutcome, Write};
 pub use handover::HandoverRefusal;
@@ -80,7 +79,7 @@ pub use message::{
 };
 pub use quorum::{Configuration, VoteResult};
 
-use election::{Candidate, ElectionTimer, Follower, PreCandidate};
+use election::{Candidate, Election, Follower};
 use handover::Fitness;
 use promises::Promises;
 use replication::Leader;
@@ -100,7 +99,7 @@ pub struct Raft {
     fitness: Fitness,
     /// The leader that this node has seen in the current term. Kept even when the node stops following that leader.
     term_leader: Option<NodeId>,
-    timer: ElectionTimer,
+    election: Election,
     /// The last round of leadership confirmation that this core began, in any term. Rounds are never reused.
     read_round: u64,
     /// The highest id of an append request that this core has sent to any peer, in any term.
@@ -112,7 +111,6 @@ pub struct Raft {
 #[derive(Clone, Debug)]
 enum Role {
     Follower(Follower),
-    PreCandidate(PreCandidate),
     Candidate(Candidate),
     Leader(Leader),
 }
@@ -147,7 +145,7 @@ impl Raft {
     ///
     /// `hard_state` and `log` are what was recovered from the disk, all of it durable. Entries up to `commit` are known
     /// to be committed; the first configuration of the log is among them. `seed` must differ between nodes and between
-    /// starts, or election timeouts run in lockstep.
+    /// starts, or elections run in lockstep.
     ///
     /// # Panics
     /// If the settings make no sense, the log has an entry above the term, or the commit index is not between the log
@@ -159,24 +157,22 @@ impl Raft {
         assert!(commit >= start.index, "commit {commit} is before the log start {start}");
         assert!(commit <= last.index, "commit {commit} is past the log's end {last}");
         assert!(log.first_configuration() <= commit, "the first configuration is past commit {commit}");
-        let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let timer = ElectionTimer::new(&config, &mut rng);
         let mut raft = Self {
-            role: Role::Follower(Follower::without_leader()),
+            role: Role::Follower(Follower::default()),
             commit,
             promises: Promises::new(hard_state),
             fitness: Fitness::default(),
             term_leader: None,
-            timer,
+            election: Election::default(),
             read_round: 0,
             last_request_id: 0,
             config,
             log,
-            rng,
+            rng: Xoshiro256PlusPlus::seed_from_u64(seed),
         };
-        if raft.is_only_voter() {
-            // No other node can lead, so there is nothing to wait for.
-            raft.timer.run_out();
+        // Another voter may lead already, and its heartbeat should arrive first.
+        if !raft.is_only_voter() {
+            raft.restart_backoff();
         }
         raft
     }
@@ -243,9 +239,8 @@ impl Raft {
                 self.count_own_vote(out);
                 self.advance_commit(out);
             }
-            // The leader is probably dead.
-            Input::StreamLost { from } => self.stream_lost(from, out),
-            Input::Doubt { is_doubted } => self.doubt(is_doubted, out),
+            // The failure detector has changed its verdict on the leader.
+            Input::Suspect { is_suspected } => self.suspect(is_suspected, out),
             // Everything in flight to a follower is lost.
             Input::LinkLost { to } => self.link_lost(to, out),
             // A follower still needs a database file.
@@ -265,10 +260,10 @@ impl Raft {
     }
 
     fn tick(&mut self, out: &mut Effects) {
-        self.fitness.tick(self.promises.pending_writes() > 0);
+        self.fitness.tick(self.promises.pending_writes() > 0, self.is_leader());
         match self.role {
             Role::Leader(_) => self.tick_leader(out),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => self.tick_election(out),
+            Role::Follower(_) | Role::Candidate(_) => self.tick_election(out),
         }
     }
 
@@ -306,8 +301,8 @@ impl Raft {
     /// The role.
     pub fn role(&self) -> RoleName {
         match self.role {
+            Role::Follower(_) if self.election.is_polling() => RoleName::PreCandidate,
             Role::Follower(_) => RoleName::Follower,
-            Role::PreCandidate(_) => RoleName::PreCandidate,
             Role::Candidate(_) => RoleName::Candidate,
             Role::Leader(_) => RoleName::Leader,
         }
@@ -321,15 +316,6 @@ impl Raft {
     /// The node that has led in the current term, even if this one follows nobody now.
     pub fn term_leader(&self) -> Option<NodeId> {
         self.term_leader
-    }
-
-    /// The leader of the current term, as far as this node knows.
-    pub fn leader(&self) -> Option<NodeId> {
-        match &self.role {
-            Role::Follower(follower) => follower.leader(),
-            Role::PreCandidate(_) | Role::Candidate(_) => None,
-            Role::Leader(_) => Some(self.config.id),
-        }
     }
 
     /// The commit index: entries up to it never change.
@@ -407,7 +393,7 @@ impl Raft {
     fn as_leader(&self) -> Option<&Leader> {
         match &self.role {
             Role::Leader(leader) => Some(leader),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
+            Role::Follower(_) | Role::Candidate(_) => None,
         }
     }
 }

@@ -1,9 +1,9 @@
 //! A leader's replication progress with one peer: what the peer has, what to send next, what is in flight.
 //!
 //! A leader *probes* a peer, one request at a time, until it knows where their logs agree. Once a request matched, it
-//! *replicates*: it sends entries without waiting for responses, within bounds. A rejection, a broken link, or no
-//! response to what is in flight leads back to probing. If the peer needs an entry that the leader's log no longer
-//! holds, it needs a *snapshot* first: a database file. (Compare etcd's `tracker.Progress`.)
+//! *replicates*: it sends entries without waiting for responses, within bounds. A rejection or a broken link leads back
+//! to probing. Time alone does not: on a slow link, entries can be in transit for long. If the peer needs an entry that
+//! the leader's log no longer holds, it needs a *snapshot* first: a database file. (Compare etcd's `tracker.Progress`.)
 
 use std::collections::VecDeque;
 
@@ -12,6 +12,9 @@ use lograft_types::{EntryId, EntryMeta, LogIndex, Term, mark};
 use super::config::Config;
 use super::log_view::LogView;
 use super::message::AppendEntries;
+
+/// A probe carries at most this many bytes of entries, because a probe may be rejected or repeated.
+const MAX_PROBE_BYTES: usize = 16 << 10;
 
 /// A leader's view of one peer.
 ///
@@ -147,19 +150,23 @@ impl Progress {
         }
     }
 
-    /// Time passes. If a peer answers nothing in flight for an election timeout, the messages or their responses were
-    /// lost: probe it.
-    pub(super) fn tick(&mut self, log: &LogView, config: &Config) {
+    /// Time passes. If the peer acknowledges nothing in flight for an election timeout, returns a request without entries
+    /// that follows the last entry sent. The peer rejects it if entries were lost, and otherwise repeats its acknowledgement.
+    pub(super) fn tick(
+        &mut self,
+        log: &LogView,
+        config: &Config,
+        says: LeaderHeader,
+    ) -> Option<AppendEntries> {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
-        if let State::Replicate(in_flight) = &mut self.state
-            && !in_flight.messages.is_empty()
-        {
-            in_flight.stalled_ticks += 1;
-            if in_flight.stalled_ticks >= config.election_timeout_ticks {
-                mark!(Unanswered);
-                self.look_at(self.match_index.next(), log);
-            }
+        let State::Replicate(in_flight) = &mut self.state else { return None };
+        in_flight.stalled_ticks += u32::from(!in_flight.messages.is_empty());
+        if in_flight.stalled_ticks < config.election_timeout_ticks {
+            return None;
         }
+        mark!(Unanswered);
+        in_flight.stalled_ticks = 0;
+        Some(AppendEntries { trails_entries: true, ..self.message_at_next(log, Vec::new(), says) })
     }
 
     /// The peer responded in the leader's term.
@@ -349,13 +356,16 @@ impl Progress {
         if self.paused || !room || self.next_index > log.last().index {
             return None;
         }
-        let entries = log.entries(self.next_index, config.max_append_entries, config.max_append_bytes);
+        let mut entries = log.entries(self.next_index, config.max_append_entries, config.max_append_bytes);
+        let bytes = entries.iter().map(|entry| entry.size_bytes as usize).sum();
+        if matches!(self.state, State::Probe { .. }) && bytes > MAX_PROBE_BYTES {
+            entries.clear();
+        }
         let message = self.message_at_next(log, entries, says);
         let last = message.prev.index.plus(message.entries.len() as u64);
         match &mut self.state {
             State::Probe { outstanding } => *outstanding = Some(message.request_id),
             State::Replicate(in_flight) => {
-                let bytes = message.entries.iter().map(|entry| entry.size_bytes as usize).sum();
                 in_flight.sent(InFlightMessage { request_id: message.request_id, last, bytes });
                 self.next_index = last.next();
             }
@@ -425,6 +435,7 @@ impl Progress {
             request_id: self.last_request_id,
             read_round: says.read_round,
             is_notice: false,
+            trails_entries: false,
             clipped: false,
         }
     }

@@ -128,8 +128,10 @@ impl Raft {
     pub(super) fn tick_leader(&mut self, out: &mut Effects) {
         let says = self.says();
         let Role::Leader(leader) = &mut self.role else { return };
-        for peer in leader.peers.values_mut() {
-            peer.tick(&self.log, &self.config);
+        for (&to, peer) in &mut leader.peers {
+            if let Some(request) = peer.tick(&self.log, &self.config, says) {
+                out.messages.push(append_to(&mut self.last_request_id, to, request));
+            }
         }
         let answers = |voter| {
             let peer = leader.peers.get(&voter);
@@ -347,7 +349,7 @@ impl Raft {
 fn leader_peers(role: &Role) -> Vec<NodeId> {
     match role {
         Role::Leader(leader) => leader.peers.keys().copied().collect(),
-        Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => Vec::new(),
+        Role::Follower(_) | Role::Candidate(_) => Vec::new(),
     }
 }
 

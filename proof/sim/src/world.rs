@@ -497,11 +497,9 @@ impl<'t> World<'t> {
     }
 
     fn config(&mut self, at: usize) -> NodeConfig {
-        let head_start_ticks = self.timing.below(u64::from(ELECTION_TICKS)) as u32;
         let scenario = &self.scenario;
         let raft = raft::Config {
             election_timeout_ticks: ELECTION_TICKS,
-            head_start_ticks,
             heartbeat_ticks: 2,
             max_append_bytes: scenario.max_append_bytes,
             max_append_entries: scenario.max_append_entries,

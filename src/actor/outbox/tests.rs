@@ -28,6 +28,7 @@ fn append(request_id: u64, size_bytes: u32) -> AppendEntries {
         request_id,
         read_round: 0,
         is_notice: false,
+        trails_entries: false,
         clipped: false,
     }
 }

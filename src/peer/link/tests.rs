@@ -173,6 +173,8 @@ async fn a_link_begins_with_an_introduction_of_both_sides_and_each_message_names
     assert_eq!(envelope, Envelope::between(IDENTITY, testing::INCARNATION, PEER));
     assert_eq!(wire::introduction!(hello), testing::introduction());
     let told = timeout(PATIENCE, bench.lane.recv()).await.expect("in time");
+    assert!(matches!(told, Some(PeerEvent::Event(Event::Unreachable { to: PEER }))), "{told:?}");
+    let told = timeout(PATIENCE, bench.lane.recv()).await.expect("in time");
     let Some(PeerEvent::Event(Event::Handshake { from, introduction, watermark: _ })) = told else {
         panic!("{told:?}")
     };
@@ -225,7 +227,7 @@ async fn a_link_that_is_made_again_loses_nothing() {
     assert!(matches!(&told, Event::ForwardDone { id: ForwardId(1), result: Ok(_) }), "{told:?}");
     let no_more = timeout(PATIENCE, appends.requests.message()).await.expect("it ends, too");
     assert!(no_more.expect("in order, or the peer would take this node for dead").is_none());
-    drop(appends);
+    drop((appends, bench.peer.entries.take()));
     let told = bench.told().await;
     assert!(
         matches!(&told, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) }),
@@ -287,16 +289,39 @@ async fn a_link_that_is_not_needed_any_more_tells_what_was_lost_and_what_never_l
 }
 
 #[tokio::test]
-async fn a_link_stays_until_the_peer_is_no_longer_looked_for_where_it_is() {
+async fn a_link_keeps_serving_until_its_replacement_is_connected() {
     let mut bench = Bench::new().await;
-    let url = bench.peer.url.clone();
-    let _streams = bench.opened().await;
-    bench.looked_for.send_replace(vec!["http://127.0.0.1:1".to_owned(), url.clone()]);
-    bench.looked_for.send_replace(vec!["http://127.0.0.1:1".to_owned()]);
-    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }));
-    bench.looked_for.send_replace(vec!["http://127.0.0.1:1".to_owned(), url]);
-    // It comes back past the address at which nobody is.
-    let _streams = bench.opened().await;
+    let (mut heartbeats, mut forwards) = bench.opened().await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    bench.looked_for.send_replace(vec![format!("http://{}", silent.local_addr().unwrap())]);
+    let _attempt = timeout(PATIENCE, silent.accept()).await.expect("it dials the new URL");
+    bench.outbox.push(PeerMessage::Heartbeat(heartbeat(7)));
+    assert_eq!(next(&mut heartbeats).await.request_id, 7);
+    bench.forward(1, 60_000).await;
+    assert_eq!(next(&mut forwards).await.id, 1);
+
+    let mut moved = testing::peer(Says { in_handshake: PEER, with_votes: PEER }).await;
+    bench.looked_for.send_replace(vec![moved.url.clone()]);
+    let no_more = timeout(PATIENCE, forwards.requests.message()).await.expect("it is replaced");
+    assert!(no_more.expect("in order").is_none());
+    drop((heartbeats, forwards, bench.peer.entries.take()));
+    let _streams = moved.opened().await;
+}
+
+#[tokio::test]
+async fn heartbeats_pass_entries_that_the_peer_does_not_read() {
+    let mut bench = Bench::new().await;
+    let (mut heartbeats, _forwards) = bench.opened().await;
+    let id = EntryId::new(Term::new(1), LogIndex::new(1));
+    let entry = Entry { id, kind: EntryKind::Normal, payload: vec![b'x'; 1 << 20].into() };
+    for request_id in 1..=16 {
+        let entries = vec![EntryMeta { id, size_bytes: 1 << 20 }];
+        let request = AppendEntries { entries, ..heartbeat(request_id) };
+        bench.outbox.push(PeerMessage::Append { request, payloads: Payloads::Cached(vec![entry.clone()]) });
+    }
+    assert_eq!(next(bench.peer.entries.as_mut().expect("it is open")).await.request_id, 1);
+    bench.outbox.push(PeerMessage::Heartbeat(heartbeat(17)));
+    assert_eq!(next(&mut heartbeats).await.request_id, 17);
 }
 
 #[tokio::test]
@@ -343,7 +368,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
     };
     let entries = vec![entry(1, 1), entry(2, 2), entry(2, 3)];
     bench.log.append_write(&LogWrite { seq: WriteSeq::new(1), entries, ..LogWrite::default() }).unwrap();
-    let (mut appends, _forwards) = bench.opened().await;
+    let _streams = bench.opened().await;
     let request = |request_id, ids: &[(u64, u64)]| PeerMessage::Append {
         request: AppendEntries {
             term: Term::new(2),
@@ -357,6 +382,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
             request_id,
             read_round: 0,
             is_notice: false,
+            trails_entries: false,
             clipped: false,
         },
         payloads: Payloads::InLog,
@@ -365,7 +391,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
     bench.outbox.push(request(2, &[(2, 3), (2, 4)]));
     bench.outbox.push(request(3, &[(2, 9)]));
     bench.outbox.push(request(4, &[(1, 1), (2, 2)]));
-    let left = next(&mut appends).await;
+    let left = next(bench.peer.entries.as_mut().expect("it is open")).await;
     let ids: Vec<_> = left.entries.iter().map(|entry| (entry.term, entry.index)).collect();
     assert_eq!((left.request_id, ids), (4, vec![(1, 1), (2, 2)]));
 }
@@ -401,6 +427,7 @@ async fn an_entry_that_is_damaged_in_the_log_is_reported_to_the_node() {
         request_id: 1,
         read_round: 0,
         is_notice: false,
+        trails_entries: false,
         clipped: false,
     };
     bench.outbox.push(PeerMessage::Append { request, payloads: Payloads::InLog });
@@ -420,6 +447,7 @@ fn heartbeat(request_id: u64) -> AppendEntries {
         request_id,
         read_round: 0,
         is_notice: false,
+        trails_entries: false,
         clipped: false,
     }
 }

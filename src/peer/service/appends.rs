@@ -13,7 +13,7 @@ use tonic::{Status, Streaming};
 use tracing::debug;
 
 use super::{BoxStream, gone, refused, use_slot};
-use crate::actor::PeerHandle;
+use crate::actor::{Activity, PeerHandle};
 use crate::peer::proof::Proof;
 use crate::peer::wire;
 use crate::proto::v1;
@@ -28,12 +28,13 @@ use crate::tasks::spawn;
 pub(super) async fn open(
     actor: PeerHandle,
     proof: Proof,
+    activity: Activity,
     requests: Streaming<v1::AppendEntriesRequest>,
     most: usize,
 ) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
     // One more than there can be requests: for the refusal of an invalid message.
     let (answers, answered) = mpsc::channel(most + 1);
-    let reply_to = actor.stream_opened(answers.clone()).await.map_err(gone)?;
+    let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
     let (slots, notice) = (Arc::new(Semaphore::new(most)), Arc::default());
     let receiver = AppendReceiver {
         actor: actor.clone(),

@@ -97,7 +97,10 @@ async fn hear(lane: &mut mpsc::Receiver<PeerEvent>) -> PeerEvent {
 
 async fn hear_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Sender<PeerResult>) {
     match hear(lane).await {
-        PeerEvent::StreamOpened { reply_to, responses } => (reply_to, responses),
+        PeerEvent::StreamOpened { reply_to, stream } => (
+            reply_to,
+            stream.responses.and_then(|responses| responses.upgrade()).expect("a stream of appends"),
+        ),
         other => panic!("{other:?}"),
     }
 }
@@ -231,7 +234,7 @@ async fn a_message_that_cannot_be_read_is_refused_and_counted() {
         let mut answers = client.append_entries(tokio_stream::iter([bad])).await.unwrap().into_inner();
         answers.next().await
     });
-    let (_, _to_peer) = hear_opened(&mut lane).await;
+    assert!(matches!(hear(&mut lane).await, PeerEvent::StreamOpened { .. }));
     assert!(matches!(hear(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
     let refused = timeout(PATIENCE, answers).await.unwrap().unwrap().unwrap().unwrap_err();
     assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");

@@ -94,7 +94,7 @@ impl Bench {
     /// A leader's heartbeat arrives.
     async fn leads(&self, leader: NodeId, term: u64) {
         let (responses, _answered) = mpsc::channel(4);
-        let reply_to = self.peers.stream_opened(responses).await.unwrap();
+        let reply_to = self.peers.stream_opened(&responses, Default::default()).await.unwrap();
         let heartbeat = AppendRequest {
             term: Term::new(term),
             leader,
@@ -134,13 +134,15 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     bench.introduce(N4, &here).await;
     bench.leads(N4, 1).await;
     let first = bench.ask();
-    let (_appends_here, mut to_here) = here.opened().await;
+    let (appends_here, mut to_here) = here.opened().await;
     assert_eq!(next(&mut to_here).await.to, N4.get());
 
-    // The node has a new address. The request that had left is lost, and the next one goes to the new address.
+    // The node has a new address. The request that had left gets no response, and the next one goes to the new address.
     bench.introduce(N4, &there).await;
+    let no_more = timeout(PATIENCE, to_here.requests.message()).await.expect("the link is replaced");
+    assert!(no_more.expect("in order").is_none());
+    drop((appends_here, to_here, here.entries.take()));
     is_lost(first).await;
-    timeout(PATIENCE, to_here.answers.closed()).await.expect("the old connection is closed");
     let second = bench.ask();
     let (_appends_there, mut to_there) = there.opened().await;
     assert_eq!(next(&mut to_there).await.to, N4.get());
@@ -151,9 +153,8 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     timeout(PATIENCE, to_there.answers.closed()).await.expect("the link has ended");
     let _third = bench.ask();
     assert_eq!(next(&mut to_n2).await.to, N2.get(), "on the stream that was opened first");
-    for (at, peer) in [&mut bench.n2, &mut here, &mut there].into_iter().enumerate() {
-        assert!(peer.handshakes.try_recv().is_ok());
-        assert!(peer.handshakes.try_recv().is_err(), "{at} is linked once");
+    for (at, peer) in [&bench.n2, &here, &there].into_iter().enumerate() {
+        assert_eq!(peer.handshakes.len(), 2, "{at} is linked once, with two connections");
     }
 }
 
@@ -168,7 +169,7 @@ async fn a_node_that_says_again_where_it_is_keeps_its_link() {
     bench.leads(N4, 2).await;
     let _asked = bench.ask();
     assert_eq!(next(&mut forwards).await.to, N4.get());
-    assert!(n4.handshakes.try_recv().is_ok() && n4.handshakes.try_recv().is_err());
+    assert_eq!(n4.handshakes.len(), 2, "one for each connection");
 }
 
 /// A supervisor without links. Dropping the sender ends it.

@@ -92,13 +92,11 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
-    type PulseStream = Answers<v1::PulseResponse>;
-
     async fn pulse(
         &self,
         _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Answer<Self::PulseStream>, Status> {
-        Err(Status::unimplemented("like an older version"))
+    ) -> Result<Answer<v1::PulseResponse>, Status> {
+        Err(Status::unimplemented("this peer takes no pulses"))
     }
 
     type ForwardStream = Answers<v1::ForwardResponse>;
@@ -445,6 +443,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
             request_id,
             read_round: 0,
             is_notice: false,
+            trails_entries: false,
             clipped: false,
         })
     };

@@ -166,18 +166,18 @@ impl Node {
         }
     }
 
-    /// Stops waiting for a leader that fell silent and was replaced. Its link breaks only after two election timeouts. A leader
-    /// that has handed over was heard until then, and still answers.
+    /// Stops waiting for a leader that failed and was replaced: its link breaks only after two election timeouts. A leader
+    /// that has handed over still answers.
     fn take_back_forwards(&mut self, effects: &mut Effects) {
-        let former = self.raft.leader().and_then(|leader| self.forwarding.led_by(leader, &self.pending));
-        let silent_ms = former.and_then(|former| self.peers.silent_ms(former, self.pending.now_ms()));
-        let was_silent =
-            silent_ms.is_some_and(|silent_ms| silent_ms >= self.config.election_timeout_ms() / 2);
-        // Others may have missed its pulse sooner than this node.
-        let Some(gone) = former.filter(|_| was_silent).or(self.doubt.without_pulse()) else { return };
-        for id in self.forwarding.left_with(gone) {
+        let Some(leader) = self.raft.leader() else { return };
+        self.forwarding.led_by(leader);
+        self.detect_failure(effects);
+        if self.detector.take_failed().is_none_or(|failed| failed == leader) {
+            return;
+        }
+        for id in self.pending.open_forwards() {
             mark!(ForwardTakenBack);
-            let reason = "the leader was silent, and another one was elected".to_owned();
+            let reason = "the leader failed, and another one was elected".to_owned();
             self.on_forward_done(id, Err(ForwardFailure::Lost { reason }), effects);
         }
     }

@@ -114,7 +114,7 @@ impl Node {
                 unreachable!("the core names the peers that need a file, and their edge speaks to them")
             }
             Outgoing::Request { to, request: raft::Request::AppendEntries(request) } => {
-                let message = if request.entries.is_empty() {
+                let message = if request.entries.is_empty() && !request.trails_entries {
                     PeerMessage::Heartbeat(request)
                 } else {
                     let cached = self.cache.payloads(&request.entries);
@@ -178,6 +178,7 @@ impl Node {
         self.peers.received(&envelope, request.durable_term(), self.pending.now_ms());
         match request {
             PeerRequest::Append(mut append) => {
+                self.on_heard(from, effects);
                 let clipped = self.credit.clip(&mut append.entries, &self.raft);
                 if clipped {
                     mark!(AppendClipped);
@@ -198,6 +199,10 @@ impl Node {
                 self.step(Input::Request { from, reply_to, request }, StepPayloads::Nothing, effects);
             }
             PeerRequest::Install(install) => self.on_install_request(from, reply_to, install, effects),
+        }
+        // The request may have named a new leader, or shown that the leader has stepped down.
+        if effects.halt.is_none() {
+            self.detect_failure(effects);
         }
     }
 
@@ -287,17 +292,17 @@ impl Node {
         self.peers.introduce(from, introduction, &self.memberships);
     }
 
-    /// A connection with a peer has broken. `input` tells the core which one.
-    pub(super) fn on_disconnected(&mut self, peer: NodeId, input: Input, effects: &mut Effects) {
-        self.peers.disconnected(peer);
-        self.step(input, StepPayloads::Nothing, effects);
+    /// Bytes have arrived from a peer.
+    pub(super) fn on_heard(&mut self, peer: NodeId, effects: &mut Effects) {
+        self.detector.heard(peer);
+        self.detect_failure(effects);
     }
 
-    /// Tells the core if this node has begun or ceased to doubt its leader, now that so many ticks have passed.
-    pub(super) fn review_doubt(&mut self, ticks: u32, effects: &mut Effects) {
-        if let Some(input) = self.doubt.after(ticks, &self.raft, self.config.raft.election_timeout_ticks) {
-            if matches!(input, Input::Doubt { is_doubted: true }) {
-                tracing::warn!(node = %self.config.name, "cannot reach its leader, and asks for another one");
+    /// Tells the core if the failure detector has changed its verdict on the leader.
+    pub(super) fn detect_failure(&mut self, effects: &mut Effects) {
+        if let Some(input) = self.detector.update(&self.raft, &self.config) {
+            if input == (Input::Suspect { is_suspected: true }) {
+                operator_log::leader_suspected(view!(self));
             }
             self.step(input, StepPayloads::Nothing, effects);
         }

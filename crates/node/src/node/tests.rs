@@ -156,6 +156,7 @@ fn a_leader_that_has_handed_over_still_answers_what_was_forwarded_to_it() {
     let forward = bench.forwards.pop().expect("a forward");
     bench.peer(N3, append(N3, 2, (0, 0), Vec::new(), 0));
     bench.ticks(60);
+    bench.turn([Event::Heard { from: N3 }]);
     bench.turn([Event::ForwardDone { id: forward.id, result: Err(ForwardFailure::NotTaken) }]);
     bench.ticks(1);
     assert_eq!(bench.response_to(write), None);

@@ -168,17 +168,17 @@ fn a_busy_peer_gets_no_entries_until_the_next_heartbeat() {
 }
 
 #[test]
-fn a_peer_that_is_silent_about_its_entries_is_probed() {
-    let log = log(&[1; 9]);
+fn entries_without_an_acknowledgement_are_sent_again_only_if_the_peer_lacks_them() {
+    let log = log(&[1; 3]);
     let mut progress = replicating(1, &log);
     progress.next_append(&log, &config(), SAYS);
-    for _ in 0..config().election_timeout_ticks {
-        progress.heard(0, true, false);
-        assert_eq!(progress.state_name(), "replicate");
-        progress.tick(&log, &config());
-    }
-    assert_eq!(progress.state_name(), "probe");
-    assert_eq!(progress.next_index, index(2));
+    let ticks = 0..config().election_timeout_ticks;
+    let checks: Vec<_> = ticks.filter_map(|_| progress.tick(&log, &config(), SAYS)).collect();
+    let [check] = &checks[..] else { panic!("{checks:?}") };
+    assert_eq!((check.prev, check.entries.len(), check.trails_entries), (id(1, 3), 0, true));
+    assert_eq!(progress.next_append(&log, &config(), SAYS), None);
+    progress.conflicted(check.request_id, id(1, 1), &log);
+    assert_eq!(indexes(progress.next_append(&log, &config(), SAYS)), [2, 3]);
 }
 
 #[test]
@@ -245,8 +245,6 @@ fn pitfall_23_every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
     lost.link_lost(&short);
     let (mut busy, request_id) = sent();
     busy.busy(request_id, index(4), &short);
-    let (mut stalled, _) = sent();
-    (0..config().election_timeout_ticks).for_each(|_| stalled.tick(&short, &config()));
     let (mut conflicted, request_id) = sent();
     assert_eq!(conflicted.conflicted(request_id, id(1, 4), &short), None);
     let (mut forgetful, _) = sent();
@@ -254,7 +252,7 @@ fn pitfall_23_every_path_leads_to_a_snapshot_when_the_next_entry_is_gone() {
     assert_eq!(forgetful.conflicted(heartbeat.request_id, id(1, 1), &short), Some(index(3)));
     let mut full = replicating(3, &whole);
     full.compacted(&short);
-    for mut progress in [lost, busy, stalled, conflicted, forgetful, full] {
+    for mut progress in [lost, busy, conflicted, forgetful, full] {
         assert_eq!(progress.state_name(), "snapshot");
         assert_eq!(progress.in_flight(), (0, 0));
         assert_eq!(progress.next_append(&short, &config(), SAYS), None);
@@ -300,7 +298,7 @@ fn no_snapshot_is_sent_to_a_silent_peer_until_it_is_heard() {
     let mut progress = Progress::new(index(2), 0);
     progress.compacted(&log);
     for _ in 0..config().election_timeout_ticks {
-        progress.tick(&log, &config());
+        progress.tick(&log, &config(), SAYS);
     }
     assert!(!progress.needs_snapshot(&config()));
     progress.heard(0, true, false);

@@ -18,7 +18,7 @@ pub(crate) use journal::Event;
 use journal::Journal;
 use lograft_raft::{
     ChangeRefusal, Config, Configuration, Effects, Halt, Input, NewEntries, Outgoing, Raft, ReadId,
-    ReadOutcome, ReplyTo, Request, Response, RoleName, Write,
+    ReadOutcome, ReplyTo, Request, Response, Write,
 };
 use lograft_types::{EntryId, EntryMeta, HardState, LogIndex, NodeId, Term, WriteSeq};
 
@@ -469,10 +469,13 @@ impl Cluster {
 
     /// All nodes lose contact, then this one is the first to ask for pre-votes.
     pub(crate) fn start_campaign(&mut self, node: u64) {
+        // The polls that are lost meanwhile would drown out the election in the output of scripts.
+        let journal = self.journal.take();
         self.lose_contact();
+        self.journal = journal;
         for _ in 0..LONG {
             self.step(node, Input::Tick);
-            if self.raft(node).role() == RoleName::PreCandidate && !self.network.is_empty() {
+            if !self.raft(node).is_leader() && !self.network.is_empty() {
                 return;
             }
         }
@@ -555,6 +558,11 @@ impl Cluster {
             if self.raft(node).is_leader() {
                 return;
             }
+            // Voters with longer logs respond with polls of their own.
+            self.network.retain(|packet| {
+                packet.from == id(node)
+                    || !matches!(packet.message, Message::Request(Request::RequestVote(_)))
+            });
             if self.deliver_one() {
                 continue;
             }

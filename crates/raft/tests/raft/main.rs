@@ -2,6 +2,7 @@
 //! other systems had.
 
 mod cluster;
+mod elections;
 mod liveness;
 mod paper;
 mod partitions;

@@ -114,7 +114,7 @@ fn pitfall_04_the_last_term_counts_before_the_length() {
 #[test]
 fn pitfall_05_a_pre_vote_has_no_side_effect() {
     let mut cluster = Cluster::new(3);
-    cluster.tick(1, TIMEOUT - 1);
+    cluster.tick(1, 1);
     let before = format!("{:?}", cluster.raft(1));
     assert!(granted(cluster.ask(2, 1, pre_vote(7, EntryId::ORIGIN))));
     assert_eq!(format!("{:?}", cluster.raft(1)), before);
@@ -204,7 +204,7 @@ fn pitfall_12_timeouts_differ_after_a_simultaneous_restart() {
             let voters = Configuration::new((1..=3).map(id));
             let log = LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, voters)], []);
             let seed = 3 * seed + node;
-            let mut raft = Raft::new(test_config(id(node)), HardState::default(), log, LogIndex::ZERO, seed);
+            let mut raft = Raft::new(Config::new(id(node)), HardState::default(), log, LogIndex::ZERO, seed);
             (1..).find(|_| raft.step(Input::Tick).changed).expect("it campaigns")
         };
         let timeouts = [1, 2, 3].map(timeout);

@@ -134,8 +134,8 @@ fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside,
                 aside.unreported.remove(&node);
                 aside.reads.retain(|_, (at, _)| *at != node);
                 for &other in &nodes {
-                    if chance(rng, 80) {
-                        cluster.step(other, Input::StreamLost { from: id(node) });
+                    if chance(rng, 80) && cluster.raft(other).leader() == Some(id(node)) {
+                        cluster.step(other, Input::Suspect { is_suspected: true });
                     }
                     cluster.step(other, Input::LinkLost { to: id(node) });
                 }

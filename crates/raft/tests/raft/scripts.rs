@@ -36,7 +36,7 @@ scripts! {
     a_pause_and_a_burst_of_ticks_disturb_nobody,
     a_leader_without_a_majority_steps_down,
     a_leader_that_is_heard_but_hears_nobody_steps_down,
-    a_lost_stream_is_news,
+    a_suspected_leader_is_replaced_at_once,
     the_longer_log_campaigns_when_a_shorter_one_asks,
     half_a_broken_link_elects_nobody,
     section_5_3_a_leader_sends_its_entries_to_all_at_once,

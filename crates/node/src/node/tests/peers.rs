@@ -233,7 +233,7 @@ fn a_node_with_certificates_also_looks_for_peers_that_speak_tls_meanwhile() {
 }
 
 #[test]
-fn a_leader_that_stays_out_of_reach_is_doubted_until_it_is_found() {
+fn a_leader_that_stays_out_of_reach_is_suspected_until_it_is_found() {
     let mut bench = of_three();
     let timeout = bench.node.config.raft.election_timeout_ticks;
     let follows_after = |bench: &mut Bench, ticks| {
@@ -252,40 +252,63 @@ fn a_leader_that_stays_out_of_reach_is_doubted_until_it_is_found() {
     assert!(follows_after(&mut bench, 1));
 }
 
-#[test]
-fn only_the_leaders_pulse_is_missed() {
-    let mut bench = of_three();
-    leads(&mut bench, N2, 1);
-    bench.turn([Event::Ticks(1)]);
-    let mut follows_after = |from, has_stopped| {
-        bench.turn([Event::Pulse { from, has_stopped }]);
-        leads(&mut bench, N2, 1);
-        bench.node.raft().leader() == Some(N2)
-    };
-    assert!(follows_after(N3, true));
-    assert!(!follows_after(N2, true));
-    assert!(follows_after(N2, false));
+/// Lets ticks pass one by one, each with bytes from these peers.
+fn pass(bench: &mut Bench, ticks: u32, heard: &[NodeId]) {
+    for _ in 0..ticks {
+        bench.turn(heard.iter().map(|&from| Event::Heard { from }).chain([Event::Ticks(1)]));
+    }
 }
 
 #[test]
-fn what_was_forwarded_to_a_leader_without_a_pulse_is_taken_back_once_it_is_replaced() {
-    for is_missed_first in [true, false] {
+fn a_leader_is_suspected_while_nothing_at_all_arrives_from_it() {
+    let mut bench = of_three();
+    let timeout = bench.node.config.leader_timeout_ticks();
+    leads(&mut bench, N2, 1);
+    bench.persist();
+    pass(&mut bench, timeout + 1, &[N2]);
+    pass(&mut bench, timeout - 2, &[N3]);
+    assert_eq!(bench.node.raft().leader(), Some(N2));
+    pass(&mut bench, 1, &[N3]);
+    assert_eq!(bench.node.raft().leader(), None);
+    pass(&mut bench, 1, &[N2]);
+    assert_eq!(bench.node.raft().leader(), Some(N2));
+}
+
+#[test]
+fn a_leader_whose_stream_broke_is_suspected_until_it_is_heard() {
+    let mut bench = of_three();
+    leads(&mut bench, N2, 1);
+    bench.turn([Event::StreamLost { from: N3 }]);
+    assert_eq!(bench.node.raft().leader(), Some(N2));
+    bench.turn([Event::StreamLost { from: N2 }]);
+    assert_eq!(bench.node.raft().leader(), None);
+    leads(&mut bench, N2, 1);
+    assert_eq!(bench.node.raft().leader(), Some(N2));
+}
+
+#[test]
+fn a_pause_of_the_follower_is_no_silence_of_its_leader() {
+    let mut bench = of_three();
+    leads(&mut bench, N2, 1);
+    bench.turn([Event::Ticks(1_000)]);
+    assert_eq!(bench.node.raft().leader(), Some(N2));
+}
+
+#[test]
+fn what_was_forwarded_to_a_leader_is_taken_back_only_if_it_failed_and_was_replaced() {
+    let timeout = of_three().node.config.leader_timeout_ticks();
+    for (silent_ticks, has_failed) in [(1, false), (timeout - 1, true), (timeout, true)] {
         let mut bench = of_three();
         leads(&mut bench, N2, 1);
-        let write = || set("k", "v");
-        let stops = || [Event::Pulse { from: N2, has_stopped: true }];
-        let earlier = bench.ask(write());
-        if is_missed_first {
-            bench.turn(stops());
-            assert!(bench.response_to(earlier).is_none(), "it may come back");
-        }
+        bench.persist();
+        let earlier = bench.ask(set("k", "v"));
+        pass(&mut bench, silent_ticks, &[]);
+        assert!(bench.response_to(earlier).is_none(), "it may come back");
         leads(&mut bench, N3, 2);
-        let later = bench.ask(write());
-        if !is_missed_first {
-            assert!(bench.response_to(earlier).is_none(), "it may have handed over");
-            bench.turn(stops());
-        }
-        assert!(matches!(bench.error(earlier), Some(RequestError::UnknownOutcome { .. })));
+        let later = bench.ask(set("k", "v"));
+        pass(&mut bench, timeout, &[N3]);
+        let is_unknown = matches!(bench.error(earlier), Some(RequestError::UnknownOutcome { .. }));
+        assert_eq!(is_unknown, has_failed, "{silent_ticks}");
         assert!(bench.response_to(later).is_none());
     }
 }

@@ -41,7 +41,8 @@ impl Script {
                 let commit = index(number(args, "commit")?.unwrap_or(0));
                 self.cluster()?.restart_knowing(node, commit);
             }
-            "crash" | "wipe" | "isolate" | "cut" | "cut-one-way" | "mend" | "stream-lost" | "link-lost" => {
+            "crash" | "wipe" | "isolate" | "cut" | "cut-one-way" | "mend" | "suspect" | "trust"
+            | "link-lost" => {
                 let first = next_node(args)?;
                 let second = args.next_pos().map(node).transpose()?;
                 self.disturb_nodes(name, first, second)?;
@@ -251,8 +252,8 @@ impl Script {
                 cluster.mend_one_way(first, second);
                 cluster.mend_one_way(second, first);
             }
-            ("stream-lost", Some(second)) => {
-                cluster.step(first, Input::StreamLost { from: id(second) });
+            ("suspect" | "trust", None) => {
+                cluster.step(first, Input::Suspect { is_suspected: name == "suspect" });
             }
             ("link-lost", Some(second)) => {
                 cluster.step(first, Input::LinkLost { to: id(second) });
@@ -501,6 +502,7 @@ fn append_entries(leader_term: Term, args: &mut Args<'_>) -> Result<AppendEntrie
         request_id: 1,
         read_round: 0,
         is_notice: false,
+        trails_entries: false,
         clipped: false,
     })
 }
