@@ -486,7 +486,7 @@ impl Api {
 
     /// Who may do what; `None` if rights are not checked. The first time, a majority confirms it: a node that has just started
     /// may not have read the newest rights yet.
-    pub(crate) async fn rights(
+    pub(super) async fn rights(
         &self,
         timeout: Option<Duration>,
     ) -> Result<Option<Arc<Access>>, RequestError> {

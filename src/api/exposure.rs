@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use lograft_types::ClusterId;
+use tracing::warn;
 
+use super::Api;
 use crate::config::HttpUrl;
 use crate::port::Audience;
 use crate::proto::v1;
@@ -25,6 +27,13 @@ struct AddressGroup {
     of: &'static str,
     urls: Vec<HttpUrl>,
     tls: Option<Arc<Tls>>,
+}
+
+impl AddressGroup {
+    /// A URL without TLS that other machines can reach.
+    fn exposed_url(&self) -> Option<&HttpUrl> {
+        self.urls.iter().find(|url| !url.is_tls() && !url.is_loopback())
+    }
 }
 
 impl Exposure {
@@ -51,12 +60,21 @@ impl Exposure {
         self.ports.iter().map(status).collect()
     }
 
+    /// The warning for a node with auth enabled whose peer port accepts plaintext from other machines. Such a port is
+    /// trusted, so it bypasses authentication.
+    fn auth_bypass_warning(&self) -> Option<String> {
+        let url = self.ports.iter().find(|port| port.of == Audience::Peers.as_str())?.exposed_url()?;
+        Some(format!(
+            "auth is enabled, but the peer port {url} has no TLS: any client that reaches it can act as a member and \
+             bypass all permissions; use https:// with --peer-cert-file"
+        ))
+    }
+
     /// What is unsafe, or will soon not work any more.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let of_port = |port: &AddressGroup| {
             let of = port.of;
-            let is_open = |url: &&HttpUrl| !url.is_tls() && !url.is_loopback();
-            let open = port.urls.iter().find(is_open).map(|url| {
+            let open = port.exposed_url().map(|url| {
                 format!(
                     "{url} for {of} has no TLS: whoever reaches that port can read and change everything; use https://"
                 )
@@ -70,5 +88,43 @@ impl Exposure {
             .zip(&self.member)
             .find_map(|(port, (name, cluster))| port.tls.as_ref()?.misfit(name, *cluster));
         self.ports.iter().flat_map(of_port).chain(misfit).collect()
+    }
+}
+
+impl Api {
+    /// [`Exposure::auth_bypass_warning`], while auth is enabled.
+    pub(super) fn auth_bypass_warning(&self) -> Option<String> {
+        self.handle.feed().guard().and_then(|_| self.exposure.auth_bypass_warning())
+    }
+
+    /// Logs [`Exposure::auth_bypass_warning`] once, as soon as auth is enabled.
+    pub(crate) async fn log_auth_bypass(self) {
+        let mut changes = self.handle.feed().rights_changes();
+        loop {
+            if let Some(warning) = self.auth_bypass_warning() {
+                return warn!("{warning}");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plaintext_peer_port_beyond_loopback_bypasses_auth() {
+        for (of, url, warns) in [
+            (Audience::Peers, "http://0.0.0.0:2380", true),
+            (Audience::Peers, "http://127.0.0.1:2380", false),
+            (Audience::Peers, "https://0.0.0.0:2380", false),
+            (Audience::Clients, "http://0.0.0.0:2379", false),
+        ] {
+            let exposure = Exposure::default().with(of.as_str(), &[HttpUrl::parse(url).unwrap()], None);
+            assert_eq!(exposure.auth_bypass_warning().is_some(), warns, "{url}");
+        }
     }
 }

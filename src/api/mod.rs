@@ -352,6 +352,7 @@ impl Api {
     pub(crate) async fn own_status(&self) -> Result<v1::StatusResponse, ApiError> {
         let status = convert::status_response(self.handle.status().await?, self.version);
         let (ports, mut warnings) = (self.exposure.ports(), self.exposure.warnings());
+        warnings.extend(self.auth_bypass_warning());
         warnings.extend(self.handle.feed().guard().and_then(|access| auth::last_token_warning(&access)));
         let metrics = self.handle.metrics();
         let latency = |stage: Stage| v1::StageLatency {

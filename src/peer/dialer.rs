@@ -10,11 +10,8 @@ use lograft_types::ClusterId;
 use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint, Error};
 
-use super::seal::seal;
-use crate::actor::change_feed::ChangeFeed;
 use crate::client::net::{self, Duplex};
 use crate::config::HttpUrl;
-use crate::proto::v1;
 use crate::tls::Tls;
 
 /// How long an attempt to connect may take, with the handshake of TLS.
@@ -31,8 +28,6 @@ pub struct Dialer {
     tls: Option<Arc<Tls>>,
     /// `None` while this node does not know its cluster.
     cluster: Option<ClusterId>,
-    /// Where the rights are, which prove without a certificate that this is a member.
-    feed: Option<Arc<ChangeFeed>>,
     /// How long a link may use a connection; `None`: for as long as it lives.
     max_age: Option<Duration>,
 }
@@ -41,20 +36,7 @@ impl Dialer {
     /// For connections to members of this cluster, with these files for TLS.
     pub(crate) fn new(tls: Option<Arc<Tls>>, cluster: Option<ClusterId>) -> Self {
         let max_age = tls.as_ref().map(|_| MAX_AGE);
-        Self { tls, cluster, feed: None, max_age }
-    }
-
-    /// The same for a member that knows the rights.
-    pub(crate) fn knowing(self, feed: &Arc<ChangeFeed>) -> Self {
-        Self { feed: Some(Arc::clone(feed)), ..self }
-    }
-
-    /// Adds what proves to a member that this node may forward requests. Over TLS, too: something else may end that in front
-    /// of the member, which then sees no certificate.
-    pub(super) fn seal(&self, message: &mut v1::ForwardRequest) {
-        if let Some(access) = self.feed.as_ref().and_then(|feed| feed.guard()) {
-            message.seal = seal(&access, message);
-        }
+        Self { tls, cluster, max_age }
     }
 
     /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
@@ -154,6 +136,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+    use crate::proto::v1;
 
     #[tokio::test]
     async fn a_link_does_not_go_on_with_the_next_process_at_its_address() {

@@ -285,7 +285,7 @@ fn timeout_now_response(message: &v1::TimeoutNowResponse) -> &'static str {
 fn forward(message: v1::ForwardRequest) -> &'static str {
     let envelope: Envelope = wire::envelope!(message);
     let (id, timeout_ms) = (ForwardId(message.id), message.timeout_ms);
-    let Ok(request) = forwarded_request(message.clone(), true) else { return "refused" };
+    let Ok(request) = forwarded_request(message.clone()) else { return "refused" };
     if envelope.check(IDENTITY).is_err() {
         return "refused";
     }
@@ -295,9 +295,7 @@ fn forward(message: v1::ForwardRequest) -> &'static str {
     let traceparent = Some(message.traceparent.clone()).filter(|parent| !parent.is_empty());
     let tenant = message.tenant;
     let forward = Forward { traceparent, tenant, ..Forward::new(envelope.to, id, request, timeout_ms) };
-    // The link adds the seal.
-    let seal = message.seal.clone();
-    assert_eq!(v1::ForwardRequest { seal, ..wire::forward_to_wire(envelope, forward) }, message);
+    assert_eq!(wire::forward_to_wire(envelope, forward), message);
     "forward"
 }
 

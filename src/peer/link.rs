@@ -377,9 +377,7 @@ impl Link {
             match self.outbox.next_forward().await {
                 Ok(forward) => {
                     outstanding.lock().unwrap_or_else(PoisonError::into_inner).insert(forward.id);
-                    let mut message = wire::forward_to_wire(self.envelope(), forward);
-                    self.dialer.seal(&mut message);
-                    place.send(message);
+                    place.send(wire::forward_to_wire(self.envelope(), forward));
                 }
                 Err(id) => {
                     report.forward_done(id, Err(ForwardFailure::NotTaken));

@@ -2,8 +2,8 @@
 //!
 //! The supervisor starts a link and a courier for each peer that the actor names. Each link connects to one peer,
 //! delivers its outbox and brings back responses. Each courier sends one peer database files. The service `Raft` reads
-//! the streams that peers open, and `proof` who has opened them. `seal` shows that a member has forwarded a request, where no
-//! certificate does. `pulse` shows that a leader is there. `wire` converts the messages of all of them.
+//! the streams that peers open, and `proof` who has opened them. `pulse` shows that a leader is there. `wire`
+//! converts the messages of all of them.
 
 mod dialer;
 #[cfg(any(test, fuzzing))]
@@ -15,7 +15,6 @@ mod neighbours;
 mod proof;
 mod pulse;
 mod receiver;
-mod seal;
 mod service;
 mod supervisor;
 #[cfg(test)]

@@ -162,11 +162,6 @@ impl Proof {
         Self { certificate, actor: actor.clone(), registry, belief: None }
     }
 
-    /// Whether the sender has shown a certificate.
-    pub(super) fn is_certified(&self) -> bool {
-        self.certificate.is_some()
-    }
-
     /// Checks that a message is from the node with this id.
     ///
     /// # Errors

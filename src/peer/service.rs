@@ -24,7 +24,6 @@ use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
 use super::proof::{Proof, Registry};
 use super::receiver::Receiver;
-use super::seal::is_sealed;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle};
@@ -60,9 +59,6 @@ pub struct RaftService {
     /// True once the node has answered every request and takes no more.
     stopping: watch::Receiver<bool>,
 }
-
-/// How long a majority may take to confirm the rights, the first time that a node needs them.
-const CONFIRMED_WITHIN: Duration = Duration::from_secs(1);
 
 type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
 
@@ -156,18 +152,6 @@ impl RaftService {
             Ok(()) => Ok(()),
             Err(refusal) => Err(self.refuse(from, &refusal).await),
         }
-    }
-
-    /// Whether a member has forwarded this: its certificate proves that, or what it knows. While rights are not checked, and for
-    /// what everybody may ask, nobody has to.
-    ///
-    /// # Errors
-    /// Nobody has confirmed the rights.
-    async fn is_of_member(&self, proof: &Proof, message: &v1::ForwardRequest) -> Result<bool, RequestError> {
-        let asks = matches!(message.request, Some(v1::forward_request::Request::ReadIndex(_)));
-        let Some(api) = self.api.as_ref().filter(|_| !asks && !proof.is_certified()) else { return Ok(true) };
-        let rights = api.rights(Some(CONFIRMED_WITHIN)).await?;
-        Ok(rights.is_none_or(|access| is_sealed(&access, message)))
     }
 
     async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {

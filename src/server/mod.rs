@@ -109,7 +109,7 @@ impl Server {
         let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
 
         let (stop_ports, stopping) = watch::channel(false);
-        let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id)).knowing(handle.feed());
+        let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
         let api = Api::new(handle.clone(), files.clone(), env!("CARGO_PKG_VERSION"))
             .with_exposure(exposure(&config, meta, &tls))
             .with_audit(audit.clone())
@@ -129,6 +129,7 @@ impl Server {
         let supervisor =
             Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
         background.spawn(supervisor.measured(metrics).run().boxed());
+        background.spawn(api.clone().log_auth_bypass().boxed());
         if config.disable_rights {
             background.spawn(rights::disable(api).map(drop).boxed());
         }

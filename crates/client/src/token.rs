@@ -6,7 +6,6 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::digest::{SHA256, digest as hash};
-use ring::hmac;
 
 /// Tells people, and programs that look for leaked secrets, what it is.
 const PREFIX: &str = "lograft_";
@@ -39,20 +38,6 @@ pub fn digest(token: &str) -> Result<String, &'static str> {
     }
     let hash = hash(&SHA256, token.as_bytes());
     Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
-}
-
-/// Shows to whoever knows this SHA-256 of a token, too, that a message is of somebody who does.
-pub fn seal(digest: &str, message: &[u8]) -> Vec<u8> {
-    hmac::sign(&key(digest), hash(&SHA256, message).as_ref()).as_ref().to_vec()
-}
-
-/// Whether one of those who know this SHA-256 of a token has sealed the message.
-pub fn is_sealed(digest: &str, message: &[u8], seal: &[u8]) -> bool {
-    hmac::verify(&key(digest), hash(&SHA256, message).as_ref(), seal).is_ok()
-}
-
-fn key(digest: &str) -> hmac::Key {
-    hmac::Key::new(hmac::HMAC_SHA256, digest.as_bytes())
 }
 
 /// Whether the SHA-256 of a token can begin like this.

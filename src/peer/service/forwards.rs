@@ -40,7 +40,6 @@ pub(super) async fn receive(
         };
         let Ok(Some(mut message)) = message else { return };
         let id = message.id;
-        let is_proved = service.is_of_member(&proof, &message).await;
         let traceparent = std::mem::take(&mut message.traceparent);
         let timeout = Duration::from_millis(message.timeout_ms);
         let from = NodeId::new(message.from);
@@ -52,7 +51,7 @@ pub(super) async fn receive(
         let submit =
             |request| service.handle.forwarded(id, tenant, request, timeout, answers.clone(), &traceparent);
         let taken = match admitted {
-            Ok(()) => is_proved.and_then(|is_proved| forwarded_request(message, is_proved)).and_then(submit),
+            Ok(()) => forwarded_request(message).and_then(submit),
             Err(status) => Err(RequestError::Refused(status.message().to_owned())),
         };
         if let Err(error) = taken {
@@ -64,19 +63,11 @@ pub(super) async fn receive(
 
 /// A command that this node cannot apply must not enter the log: it would stop every node.
 ///
-/// The node that admitted the command has checked it against its own size limits. `is_proved`: it is a member.
+/// The node that admitted the command has checked it against its own size limits.
 pub(in crate::peer) fn forwarded_request(
     message: v1::ForwardRequest,
-    is_proved: bool,
 ) -> Result<ForwardRequest, RequestError> {
     use v1::forward_request::Request;
-    if !is_proved {
-        return Err(RequestError::Refused(
-            "rights are checked, and the nodes do not prove who they are: use TLS between them (https://), or give an operator \
-             a token"
-                .to_owned(),
-        ));
-    }
     match message.request {
         Some(Request::Command(payload)) => {
             let (size, limit) = (payload.len(), LARGEST_COMMAND_BYTES);

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use lograft_kv::{Command, Signer};
 use lograft_node::limits::Limits;
 use lograft_node::{DiskWatermark, PeerRequest, PeerResult};
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
@@ -13,7 +12,6 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 
-use super::forwards::forwarded_request;
 use super::*;
 use crate::actor::{ClientMessage, PeerEvent, PendingForward};
 use crate::client::net::Listener;
@@ -300,15 +298,4 @@ async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
     drop(requests);
     let end = timeout(PATIENCE, answers.next()).await.unwrap();
     assert!(end.is_none(), "{end:?}");
-}
-
-#[test]
-fn only_a_proved_member_forwards_requests() {
-    let set = Command::Set { key: "k".into(), value: "v".into(), if_mod_revision: None };
-    let of_root = Command::By(Signer::User("root".to_owned()), Box::new(set));
-    let request = Some(v1::forward_request::Request::Command(of_root.encode()));
-    let message = v1::ForwardRequest { request, ..Default::default() };
-    assert!(forwarded_request(message.clone(), true).is_ok());
-    let refused = forwarded_request(message, false);
-    assert!(matches!(&refused, Err(RequestError::Refused(why)) if why.contains("TLS")), "{refused:?}");
 }

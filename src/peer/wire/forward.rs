@@ -55,7 +55,6 @@ pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> 
         timeout_ms,
         request: Some(request),
         traceparent: traceparent.unwrap_or_default(),
-        seal: Default::default(),
         tenant,
     }
 }
