@@ -4,27 +4,41 @@
 //! If the queue is full the line is dropped and counted; the count is logged once there is room again. Why no library
 //! does this: `docs/decisions/libraries.md`.
 //!
+//! Fields may hold text from peers and clients. Each is escaped and truncated here, so that no call site has to remember it.
+//!
 //! # Caveats
 //! - Lines in the queue are lost if the process is killed. Call [`flush`] before an abort.
 
+use std::fmt;
 use std::io::Write;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tracing::Subscriber;
+use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
+use tracing_subscriber::Layer;
+use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{LogFormat, LogLevel};
+use crate::observe::sanitize::sanitize;
 
 /// Lines that may wait to be written.
 const MAX_QUEUED_LINES: usize = 4096;
 /// Bytes that may wait to be written.
 const MAX_QUEUED_BYTES: usize = 4 << 20;
+/// Longer fields are truncated. The longest advice of the program has about half of this.
+const MAX_FIELD_BYTES: usize = 1024;
+/// The only field that may be long and have several lines.
+const BACKTRACE: &str = "backtrace";
 /// How long the program waits for its last lines to be written before it ends.
 const LAST_LINES: Duration = Duration::from_millis(500);
 
@@ -52,12 +66,7 @@ pub fn start(level: LogLevel, format: LogFormat, colored: bool) -> LogGuard {
         LogLevel::Trace => (LevelFilter::TRACE, LevelFilter::DEBUG),
     };
     let filter = Targets::new().with_default(others).with_target("lograft", own);
-    let layer = tracing_subscriber::fmt::layer().with_writer(queue);
-    let registry = tracing_subscriber::registry().with(filter);
-    let started = match format {
-        LogFormat::Console => registry.with(layer.with_ansi(colored)).try_init(),
-        LogFormat::Json => registry.with(layer.json().flatten_event(true)).try_init(),
-    };
+    let started = tracing_subscriber::registry().with(filter).with(layer(queue, format, colored)).try_init();
     if started.is_ok() {
         // The default hook would write to stderr itself, and wait there if nobody reads.
         std::panic::set_hook(Box::new(|panic| {
@@ -67,6 +76,40 @@ pub fn start(level: LogLevel, format: LogFormat, colored: bool) -> LogGuard {
         }));
     }
     LogGuard(())
+}
+
+/// Formats events as lines for this queue.
+fn layer<S>(queue: LogQueue, format: LogFormat, colored: bool) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+{
+    let layer = tracing_subscriber::fmt::layer().with_writer(queue);
+    match format {
+        LogFormat::Console => {
+            layer.with_ansi(colored).fmt_fields(debug_fn(write_field).delimited(" ")).boxed()
+        }
+        LogFormat::Json => layer.json().flatten_event(true).boxed(),
+    }
+}
+
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let text = format!("{value:?}");
+    match field.name() {
+        BACKTRACE => write!(writer, "{field}={text}"),
+        "message" => writer.write_str(&sanitize(&text, MAX_FIELD_BYTES)),
+        _ => write!(writer, "{field}={}", sanitize(&text, MAX_FIELD_BYTES)),
+    }
+}
+
+/// Truncates the long fields of a JSON line. The library's JSON format escapes fields, but has no hook to change them.
+fn truncate_json(line: &[u8]) -> Option<Vec<u8>> {
+    let mut fields: serde_json::Map<_, _> = serde_json::from_slice(line).ok()?;
+    for (_, value) in fields.iter_mut().filter(|(name, _)| *name != BACKTRACE) {
+        if let Some(text) = value.as_str().filter(|text| text.len() > MAX_FIELD_BYTES) {
+            *value = sanitize(text, MAX_FIELD_BYTES).into();
+        }
+    }
+    Some(format!("{}\n", serde_json::Value::Object(fields)).into_bytes())
 }
 
 /// Waits until what has been logged so far is written, at most `patience`.
@@ -86,6 +129,7 @@ enum Message {
 struct LogQueue {
     sender: SyncSender<Message>,
     shared: Arc<QueueCounters>,
+    format: LogFormat,
 }
 
 #[derive(Default)]
@@ -102,7 +146,7 @@ impl LogQueue {
         let write = move || write_lines(sink, &receiver, &writing, format);
         // Without a thread the queue fills up and lines are dropped: a node without a log is better than no node.
         drop(std::thread::Builder::new().name("log-output".to_owned()).spawn(write));
-        Self { sender, shared }
+        Self { sender, shared, format }
     }
 
     fn push(&self, line: &[u8]) {
@@ -176,7 +220,9 @@ struct Line<'a>(&'a LogQueue);
 
 impl Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        self.0.push(line);
+        let is_long_json = self.0.format == LogFormat::Json && line.len() > MAX_FIELD_BYTES;
+        let truncated = is_long_json.then(|| truncate_json(line)).flatten();
+        self.0.push(truncated.as_deref().unwrap_or(line));
         Ok(line.len())
     }
 
@@ -233,6 +279,24 @@ mod tests {
         assert!(dropped > 0);
         assert_eq!(written + dropped, lines);
         assert!(text.contains("the last line"));
+    }
+
+    #[test]
+    fn no_field_can_forge_a_line_or_make_a_long_one() {
+        for format in [LogFormat::Console, LogFormat::Json] {
+            let pipe = Pipe::default();
+            let queue = LogQueue::start(pipe.clone(), format);
+            let subscriber = tracing_subscriber::registry().with(layer(queue.clone(), format, false));
+            let text = format!("n2\nforged\r\x1b[2J{}", "x".repeat(100 * MAX_FIELD_BYTES));
+            tracing::subscriber::with_default(subscriber, || {
+                tracing::warn!(displayed = %text, quoted = text, last = 7, "refused: {text}");
+            });
+            queue.flush(Duration::from_secs(60));
+            let written = String::from_utf8(pipe.written.lock().unwrap().clone()).unwrap();
+            let line = written.strip_suffix('\n').unwrap();
+            assert!(!line.contains(char::is_control) && line.len() < 4 * MAX_FIELD_BYTES, "{line}");
+            assert!(line.contains("refused: n2") && line.contains("last"), "{line}");
+        }
     }
 
     #[test]

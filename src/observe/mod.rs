@@ -3,4 +3,5 @@
 pub(crate) mod audit;
 pub(crate) mod metrics;
 pub(crate) mod rate_limited_log;
+pub(crate) mod sanitize;
 pub(crate) mod traces;
