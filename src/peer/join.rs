@@ -13,9 +13,11 @@
 //! of them refuses an empty directory in the place of another.
 //!
 //! A node may know none of the others, because it is the first of a cluster that has grown. They know its address, and look
-//! for it there. So a node without others listens for a moment before it founds a cluster by itself.
+//! for it there. So a node without others listens for a moment before it founds a cluster by itself. A node that was given
+//! its initial members joins only them: the CA may also have signed for servers that run other clusters.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -23,18 +25,21 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 pub(crate) use lograft_node::Verdict;
 use lograft_types::{
-    ClusterId, ConfiguredMember, Founder, Identity, LogIndex, Member, Membership, NodeId, level,
+    ClusterId, ConfiguredMember, Founder, Identity, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId,
+    level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use crate::observe::sanitize::sanitize;
 use crate::peer::{CONNECT_TIMEOUT, Dialer};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_client::RaftClient;
 use crate::proto::v1::raft_server::Raft;
+use crate::tls::Certificate;
 use lograft_client::wording;
 
 /// How long a member may take to be reached and to answer: it may have to ask its leader, and commit an entry.
@@ -55,6 +60,8 @@ const CALLER_QUESTIONS: u32 = 3;
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often the node logs whom it waits for.
 const REMINDER: Duration = Duration::from_secs(10);
+/// How much of the explanation in another node's response is kept.
+const MAX_REASON_BYTES: usize = 1024;
 /// What a restored node says of one that is something else.
 const NOT_RESTORED: &str = "has not restored this backup: stop it, and restore the backup there, too";
 
@@ -153,7 +160,8 @@ enum JoinAnswer {
 impl Caller {
     /// The sender of a handshake. `None`: an older version, which does not say where it is.
     pub(crate) fn of(hello: &v1::HandshakeRequest) -> Option<Self> {
-        let (name, peer_urls, wants) = (hello.name.clone(), hello.peer_urls.clone(), NodeId::new(hello.to));
+        let name = sanitize(&hello.name, MAX_NAME_BYTES);
+        let (peer_urls, wants) = (hello.peer_urls.clone(), NodeId::new(hello.to));
         (!peer_urls.is_empty()).then_some(Self { name, peer_urls, wants })
     }
 }
@@ -454,7 +462,15 @@ async fn ask(
         response.map(Response::into_inner).map_err(|status| wording::of_status(&status))
     };
     let answer = tokio::time::timeout(ANSWER, answer).await;
-    answer.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+    // These texts reach the log, stderr, systemd and clients.
+    match answer.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
+        Ok(response) => Ok(v1::JoinResponse {
+            name: sanitize(&response.name, MAX_NAME_BYTES),
+            reason: sanitize(&response.reason, MAX_REASON_BYTES),
+            ..response
+        }),
+        Err(why) => Err(sanitize(&why, MAX_REASON_BYTES)),
+    }
 }
 
 /// How a node answers its peers while it is new.
@@ -470,11 +486,34 @@ pub struct NewcomerService {
     pub feature_level: u32,
     /// It begins with a backup.
     pub is_restored: bool,
+    /// The names of the other initial members.
+    pub others: Vec<String>,
     /// Where nodes go that look for somebody here.
     pub callers: mpsc::Sender<Caller>,
 }
 
 impl NewcomerService {
+    /// Checks that the caller's certificate, if it has one, is for the name in its request.
+    fn authenticate<T>(request: &Request<T>, name: &str) -> Result<(), Status> {
+        match request.extensions().get::<Arc<Certificate>>() {
+            Some(certificate) if !certificate.is_of(name, None) => Err(Status::permission_denied(format!(
+                "the certificate is for {certificate}, not for {}",
+                sanitize(name, MAX_NAME_BYTES)
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether the sender of a handshake may decide which cluster this node belongs to.
+    fn trusts(&self, request: &Request<v1::HandshakeRequest>) -> bool {
+        let (hello, certificate) = (request.get_ref(), request.extensions().get::<Arc<Certificate>>());
+        // A member that was added to this very cluster later can keep it from being bootstrapped a second time.
+        let cluster = ClusterId::new(hello.cluster_id);
+        let is_later_member = self.would_found == Some(cluster)
+            && certificate.is_none_or(|certificate| certificate.is_of_cluster(cluster));
+        self.others.is_empty() || self.others.contains(&hello.name) || is_later_member
+    }
+
     fn not_yet() -> Status {
         Status::unavailable("this node is new: it is no member of a cluster yet")
     }
@@ -484,7 +523,8 @@ type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 
 #[tonic::async_trait]
 impl Raft for NewcomerService {
-    async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        Self::authenticate(&request, &request.get_ref().name)?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
             cluster_id: self.would_found.map_or(0, ClusterId::get),
@@ -500,8 +540,10 @@ impl Raft for NewcomerService {
         &self,
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
+        let hello = request.get_ref();
+        Self::authenticate(&request, &hello.name)?;
         // A member that is known at another address may be looked for anywhere.
-        if let Some(caller) = Caller::of(request.get_ref()).filter(|_| !request.get_ref().is_search) {
+        if let Some(caller) = Caller::of(hello).filter(|_| !hello.is_search && self.trusts(&request)) {
             // If too many wait, this one calls again. Nobody listens any more once the node knows what it is.
             let _ = self.callers.try_send(caller);
         }

@@ -2,12 +2,13 @@
 //!
 //! The supervisor starts a link and a courier for each peer that the actor names. Each link connects to one peer,
 //! delivers its outbox and brings back responses. Each courier sends one peer database files. The service `Raft` reads
-//! the streams that peers open, and `proof` who has opened them. `pulse` shows that a leader is there. `wire`
+//! the streams that peers open, once `gate` and `proof` have authenticated them. `pulse` shows that a leader is there. `wire`
 //! converts the messages of all of them.
 
 mod dialer;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+mod gate;
 mod introduction;
 pub mod join;
 mod link;
@@ -24,6 +25,7 @@ mod wire;
 
 pub(crate) use dialer::CONNECT_TIMEOUT;
 pub use dialer::Dialer;
+pub(crate) use gate::{Gate, MAX_UNAUTHENTICATED_BYTES};
 pub use introduction::OwnIntroduction;
 pub use link::Link;
 pub(crate) use neighbours::Neighbours;

@@ -16,12 +16,13 @@ use std::time::Duration;
 
 use futures_util::future::{self, OptionFuture, join_all};
 use lograft_node::{ClientRequest, Refusal};
-use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId};
+use lograft_types::{ClusterId, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use super::dialer::Dialer;
 use crate::actor::{NodeHandle, PeerHandle};
+use crate::observe::sanitize::sanitize;
 use crate::peer::join;
 use crate::shared_answer::SharedAnswer;
 use crate::tls::Certificate;
@@ -35,6 +36,10 @@ const ANSWER: Duration = Duration::from_secs(1);
 /// The sender of a stream who is no known member has to prove itself again after this time: it may have been believed only
 /// because nobody else answered.
 const BELIEF_LASTS: Duration = Duration::from_secs(2);
+
+/// Stands for a sender that has not said who it is. No member has this id, so [`Proof::check`] accepts the certificate of any
+/// member for it.
+pub(super) const UNNAMED: NodeId = NodeId::new(0);
 
 /// What the other members have said.
 #[derive(Debug)]
@@ -157,9 +162,16 @@ impl Belief {
 }
 
 impl Proof {
-    pub(super) fn of<T>(request: &Request<T>, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
-        let certificate = request.extensions().get().cloned();
+    pub(super) fn new(
+        certificate: Option<Arc<Certificate>>,
+        actor: &PeerHandle,
+        registry: Option<Arc<Registry>>,
+    ) -> Self {
         Self { certificate, actor: actor.clone(), registry, belief: None }
+    }
+
+    pub(super) fn of<T>(request: &Request<T>, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
+        Self::new(request.extensions().get().cloned(), actor, registry)
     }
 
     /// Checks that a message is from the node with this id.
@@ -238,7 +250,10 @@ impl Proof {
     fn refusal(&self, name: &str) -> Refusal {
         let cluster = Some(self.actor.identity().cluster);
         let shown = self.certificate.as_ref().map(|shown| format!("{shown}{}", shown.advice(name, cluster)));
-        Refusal::OtherCertificate { name: name.to_owned(), certificate: shown.unwrap_or_default() }
+        Refusal::OtherCertificate {
+            name: sanitize(name, MAX_NAME_BYTES),
+            certificate: shown.unwrap_or_default(),
+        }
     }
 }
 

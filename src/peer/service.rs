@@ -22,7 +22,7 @@ use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
-use super::proof::{Proof, Registry};
+use super::proof::{Proof, Registry, UNNAMED};
 use super::receiver::Receiver;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;
@@ -34,6 +34,7 @@ use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
 use crate::tasks::{done, spawn};
+use crate::tls::Certificate;
 
 /// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
@@ -122,6 +123,19 @@ impl RaftService {
 
     fn limits(&self) -> &Limits {
         self.handle.limits()
+    }
+
+    /// What authenticates the calls of a connection with this certificate.
+    pub(super) fn proof(&self, certificate: Arc<Certificate>) -> Proof {
+        Proof::new(Some(certificate), &self.actor, self.registry.clone())
+    }
+
+    /// Refuses and counts a caller whose certificate belongs to no member.
+    pub(super) async fn authenticate(&self, proof: &mut Proof) -> Result<(), Status> {
+        match proof.check(UNNAMED).await {
+            Ok(()) => Ok(()),
+            Err(refusal) => Err(self.refuse(UNNAMED, &refusal).await),
+        }
     }
 
     /// Refuses and counts a message that is not for this node.
@@ -287,7 +301,7 @@ impl Raft for RaftService {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let asks = request.into_inner();
         if let Err(refusal) = proof.check_name(&asks.name) {
-            return Err(self.refuse(NodeId::new(0), &refusal).await);
+            return Err(self.refuse(UNNAMED, &refusal).await);
         }
         let cluster = self.actor.identity().cluster;
         let (mut verdict, mut newest, mut committed) = self.judge(&asks).await?;

@@ -384,7 +384,10 @@ impl BudgetedRoutes {
         if let Some(activity) = &self.activity {
             head.extensions.insert(activity.clone());
         }
-        let (timeout, method) = (self.port.body_timeout(head.uri.path()), is_grpc.then(|| head.uri.path()));
+        // The peer port refuses a large message from an unauthenticated caller by its first bytes, so it must see them at once.
+        let is_buffered = is_grpc && self.port.audience != Audience::Peers;
+        let (timeout, method) =
+            (self.port.body_timeout(head.uri.path()), is_buffered.then(|| head.uri.path()));
         if self.port.is_stream_of_client(head.uri.path()) {
             let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
             let body = IncomingBody::new(body, ticket, timeout, method);

@@ -11,20 +11,17 @@ use lograft_storage::{
 };
 use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
-use tonic::service::Routes;
 use tracing::{info, warn};
 
 use super::error::StartError;
 use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::newcomer_router;
+use super::routes::{bootstrap_peer_router, newcomer_router};
 use crate::actor::snapshot_files::{SnapshotFiles, load_threads};
 use crate::api::ApiError;
 use crate::client::HttpUrl;
 use crate::config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
-use crate::grpc::ErrorService;
 use crate::peer::Dialer;
 use crate::peer::join::{FounderInfo, JoinResult, JoinedMember, MAX_CALLERS, Newcomer, NewcomerService};
-use crate::proto::v1::raft_server::RaftServer;
 use crate::server::systemd;
 
 /// A node that founded a cluster by itself gives way to another cluster's member for so long, in seconds.
@@ -196,16 +193,17 @@ pub(super) async fn become_member(
         dialer: Dialer::new(tls.peers.clone(), None),
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
+    let names: Vec<_> = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
     let service = NewcomerService {
         name: config.name.clone(),
         would_found,
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         is_restored,
+        others: names.clone(),
         callers,
     };
-    let routes = Routes::new(ErrorService(RaftServer::new(service))).into_axum_router();
-    let names = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
+    let routes = bootstrap_peer_router(service);
     let (awaited, missing) = watch::channel(names);
     let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
     let listeners = Listeners::bind(config, None).await?;

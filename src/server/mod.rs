@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt;
-use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{HaltReason, Introduction, NodeConfig};
 use lograft_raft as raft;
 use lograft_storage::{Directory, HostOs, Log, LogReport, LogThread, Meta, Standing};
@@ -38,9 +37,8 @@ use crate::config::{HttpUrl, ServerConfig, Timings};
 use crate::observe::audit::Audit;
 use crate::observe::metrics::{Metrics, Stage};
 use crate::observe::traces::Traces;
-use crate::peer::{Dialer, Neighbours, OwnIntroduction, RaftService, Supervisor};
+use crate::peer::{Dialer, Gate, Neighbours, OwnIntroduction, RaftService, Supervisor};
 use crate::port::Audience;
-use crate::proto::v1::raft_server::RaftServer;
 use crate::tasks::blocking;
 use crate::tls::today;
 
@@ -322,8 +320,7 @@ fn member_ports(
     raft: RaftService,
     audit: Option<Arc<Audit>>,
 ) -> Ports {
-    let raft = RaftServer::new(raft.reporting(api.clone())).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES);
-    let peers = peer_router(api.handle().clone(), raft);
+    let peers = peer_router(api.handle().clone(), Gate::new(raft.reporting(api.clone())));
     let mut ports = Ports::new(config, observer_router(api.clone()), client_router(api.clone()), peers);
     let clients = ports.clients.calling(api.clone()).measured(api.handle().metrics()).audited(audit);
     ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);

@@ -18,11 +18,14 @@ use crate::actor::NodeHandle;
 use crate::api::{Api, ApiError};
 use crate::grpc::{self, AuthService, ClusterService, ErrorService, HealthService, KvService, LeaseService};
 use crate::http;
+use crate::peer::MAX_UNAUTHENTICATED_BYTES;
+use crate::peer::join::NewcomerService;
 use crate::proto::DESCRIPTOR_SET;
 use crate::proto::v1::auth_server::AuthServer;
 use crate::proto::v1::cluster_server::ClusterServer;
 use crate::proto::v1::kv_server::KvServer;
 use crate::proto::v1::lease_server::LeaseServer;
+use crate::proto::v1::raft_server::RaftServer;
 
 /// The largest request for reflection or health: a name or two.
 const MAX_NAME_REQUEST_BYTES: usize = 16 << 10;
@@ -117,6 +120,12 @@ pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Router {
         }
         if request.uri().path() == "/livez" { "ok\n".into_response() } else { http::refuse(&waits) }
     })
+}
+
+/// The peer port of a bootstrapping node. It reads no stream, and only small requests.
+pub(crate) fn bootstrap_peer_router(service: NewcomerService) -> Router {
+    let raft = RaftServer::new(service).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
+    Routes::new(ErrorService(raft)).into_axum_router()
 }
 
 /// The peer port: `raft` (the service `lograft.v1.Raft`), health and reflection.

@@ -206,8 +206,15 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
     let (callers, _) = mpsc::channel(1);
     let would_found = Some(CLUSTER);
     let name = "n2".to_owned();
-    let n2 =
-        NewcomerService { name, would_found, incarnation: 12, feature_level: 8, is_restored: false, callers };
+    let n2 = NewcomerService {
+        name,
+        would_found,
+        incarnation: 12,
+        feature_level: 8,
+        is_restored: false,
+        others: Vec::new(),
+        callers,
+    };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let server = tonic::transport::Server::builder().add_service(v1::raft_server::RaftServer::new(n2));

@@ -13,11 +13,10 @@ use tonic::transport::{Channel, Endpoint};
 use super::*;
 use crate::actor::PeerEvent;
 use crate::client::net::Listener;
-use crate::peer::RaftService;
 use crate::peer::testing::{self, CLUSTER, FILE_TERM};
+use crate::peer::{Gate, RaftService};
 use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::v1::raft_client::RaftClient;
-use crate::proto::v1::raft_server::RaftServer;
 use crate::scripted_node;
 use crate::server::routes::peer_router;
 use crate::tls::Certificate;
@@ -123,7 +122,7 @@ impl Bench {
         let service = RaftService::new(port.clone(), handle.clone(), introduction, files, stopping.clone());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let mut routes = peer_router(handle, RaftServer::new(service));
+        let mut routes = peer_router(handle, Gate::new(service));
         if let Some(certificate) = certificate {
             routes = routes.layer(axum::Extension(certificate));
         }

@@ -15,10 +15,9 @@ use tonic::transport::{Channel, Endpoint};
 use super::*;
 use crate::actor::{ClientMessage, PeerEvent, PendingForward};
 use crate::client::net::Listener;
-use crate::peer::testing;
+use crate::peer::{Gate, testing};
 use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::v1::raft_client::RaftClient;
-use crate::proto::v1::raft_server::RaftServer;
 use crate::scripted_node;
 use crate::server::routes::peer_router;
 
@@ -52,7 +51,7 @@ async fn serve_for(
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let service = RaftServer::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
+    let service = Gate::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let port = Port::new(Audience::Peers, peer_router(handle, service), &limits, 8, Grace(PATIENCE));
