@@ -34,7 +34,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("LeaseInfo", &["owner", "name", "granted_s"]),
     ("StatusResponse", &["leader_id", "others"]),
     ("OtherMember", &["error"]),
-    ("PortStatus", &["certificate_expires"]),
+    ("PortStatus", &["certificate_expires", "ca_expires"]),
     ("MemberListResponse", &["leader_id"]),
     ("MemberChangeResponse", &["leader_id"]),
     ("Member", &["waits_for", "copy_urls"]),

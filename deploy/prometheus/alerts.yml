@@ -47,6 +47,11 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Replace its file: the node reads it by itself."
+      - alert: LograftCaExpires
+        expr: (lograft_clients_ca_expires_seconds > 0) - time() < 30 * 86400 or (lograft_peers_ca_expires_seconds > 0) - time() < 30 * 86400
+        annotations:
+          summary: "A CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Rotate the CA: see 'A certificate has expired' in OPERATIONS.md."
       - alert: LograftAuditLogFails
         expr: increase(lograft_audit_failures[15m]) > 0
         annotations:

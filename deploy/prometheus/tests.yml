@@ -9,6 +9,8 @@ tests:
       - {series: 'lograft_disk_full{job="lograft", instance="n2"}', values: "0x20 1x20"}
       - {series: 'lograft_clients_certificate_expires_seconds{instance="n1"}', values: "0x40"}
       - {series: 'lograft_clients_certificate_expires_seconds{instance="n2"}', values: "864000x40"}
+      - {series: 'lograft_peers_ca_expires_seconds{instance="n1"}', values: "0x40"}
+      - {series: 'lograft_peers_ca_expires_seconds{instance="n2"}', values: "1728000x40"}
     alert_rule_test:
       - {eval_time: 1m, alertname: LograftNodeDown}
       - eval_time: 5m
@@ -34,3 +36,10 @@ tests:
             exp_annotations:
               summary: "A certificate of n2 expires in 9d 23h 59m 0s"
               description: "Replace its file: the node reads it by itself."
+      - eval_time: 1m
+        alertname: LograftCaExpires
+        exp_alerts:
+          - exp_labels: {instance: n2}
+            exp_annotations:
+              summary: "A CA of n2 expires in 19d 23h 59m 0s"
+              description: "Rotate the CA: see 'A certificate has expired' in OPERATIONS.md."

@@ -1,9 +1,8 @@
 //! How a node is reached, and what an operator should know about that.
 
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use lograft_types::ClusterId;
 use tracing::warn;
 
 use super::Api;
@@ -16,8 +15,6 @@ use crate::tls::Tls;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Exposure {
     ports: Vec<AddressGroup>,
-    /// Whom its certificate for the other nodes must name.
-    member: Option<(String, ClusterId)>,
 }
 
 /// The addresses for clients, or those for peers.
@@ -43,19 +40,13 @@ impl Exposure {
         self
     }
 
-    /// The same for this member, whose certificate for the other nodes must name it.
-    pub(crate) fn of_member(self, name: &str, cluster: ClusterId) -> Self {
-        Self { member: Some((name.to_owned(), cluster)), ..self }
-    }
-
     pub(super) fn ports(&self) -> Vec<v1::PortStatus> {
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let status = |port: &AddressGroup| v1::PortStatus {
             of: port.of.to_owned(),
             tls: port.urls.iter().all(HttpUrl::is_tls),
-            certificate_expires: port
-                .tls
-                .as_ref()
-                .map_or(0, |tls| tls.expires().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())),
+            certificate_expires: port.tls.as_deref().map(Tls::expires).map_or(0, seconds),
+            ca_expires: port.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
         };
         self.ports.iter().map(status).collect()
     }
@@ -83,11 +74,7 @@ impl Exposure {
             open.into_iter()
                 .chain(of_files.into_iter().map(move |warning| format!("TLS for {of}: {warning}")))
         };
-        let peers = self.ports.iter().filter(|port| port.of == Audience::Peers.as_str());
-        let misfit = peers
-            .zip(&self.member)
-            .find_map(|(port, (name, cluster))| port.tls.as_ref()?.misfit(name, *cluster));
-        self.ports.iter().flat_map(of_port).chain(misfit).collect()
+        self.ports.iter().flat_map(of_port).collect()
     }
 }
 

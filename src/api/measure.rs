@@ -95,6 +95,12 @@ impl Api {
                 "When the port's certificate expires, since 1970; 0 without TLS.",
                 move || port(&certificate).certificate_expires as f64,
             );
+            let ca = Arc::clone(&self.exposure);
+            metrics.read(
+                &format!("lograft_{of}_ca_expires_seconds"),
+                "When the port's CA certificate expires, since 1970; 0 without a CA file.",
+                move || port(&ca).ca_expires as f64,
+            );
         }
     }
 }

@@ -41,7 +41,7 @@ impl Dialer {
 
     /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
     pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
-        self.tls.as_ref().is_none_or(|tls| tls.misfit(member, cluster).is_none())
+        self.tls.as_ref().is_none_or(|tls| tls.is_of(member, cluster))
     }
 
     /// The same for links that are made again after this time.

@@ -92,6 +92,9 @@ impl Server {
         let directory = members_directory(&config, &tls).await?;
         let OpenDirectory { directory, files, database, log, recovered } = open(&config, directory)?;
         let meta = directory.meta().expect("the directory has an identity");
+        if let Some(peers) = &tls.peers {
+            peers.set_cluster(meta.cluster_id);
+        }
         let metrics = open_metrics(&config)?;
         background.spawn(Arc::clone(&metrics).keep_recent().boxed());
         let reader = log.reader();
@@ -109,7 +112,7 @@ impl Server {
         let (stop_ports, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
         let api = Api::new(handle.clone(), files.clone(), env!("CARGO_PKG_VERSION"))
-            .with_exposure(exposure(&config, meta, &tls))
+            .with_exposure(exposure(&config, &tls))
             .with_audit(audit.clone())
             .with_neighbours(Neighbours::new(dialer.clone()));
         api.measure();
@@ -285,9 +288,8 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
 }
 
 /// How the node is reached. Logs what an operator should know about that.
-fn exposure(config: &ServerConfig, meta: &Meta, tls: &PortsTls) -> Exposure {
+fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
     let exposure = Exposure::default()
-        .of_member(&meta.name, meta.cluster_id)
         .with(Audience::Clients.as_str(), &config.listen_client_urls, tls.clients.clone())
         .with(Audience::Peers.as_str(), &config.listen_peer_urls, tls.peers.clone());
     for warning in exposure.warnings() {

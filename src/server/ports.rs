@@ -2,7 +2,7 @@
 //! them twice: first to find out what it is, and then to serve.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -19,7 +19,7 @@ use crate::config::{HttpUrl, PortTls, ServerConfig};
 use crate::port::connection_limit::ConnectionLimits;
 use crate::port::hosts::Hosts;
 use crate::port::{Audience, Bound, Grace, Port};
-use crate::tls::{self, Tls};
+use crate::tls::{self, Tls, Verifier};
 
 /// How long client connections may take to receive their last responses.
 const CLIENT_GRACE: Grace = Grace(Duration::from_secs(1));
@@ -40,7 +40,7 @@ impl PortsTls {
         let open = |files: Option<PortTls>, audience: Audience| {
             let opened = files.map(Tls::open).transpose();
             let opened = opened.map_err(|why| StartError::Tls { of: audience.as_str(), why })?;
-            Ok::<_, StartError>(opened.map(Arc::new))
+            Ok::<_, StartError>(opened.map(|tls| Arc::new(tls.verified_by(verifier(config, audience)))))
         };
         Ok(Self {
             clients: open(config.client_tls.clone(), Audience::Clients)?,
@@ -54,6 +54,20 @@ impl PortsTls {
         let in_use: Vec<_> =
             [&self.clients, &self.peers, &self.observers].into_iter().flatten().cloned().collect();
         (!in_use.is_empty()).then(|| tls::keep_fresh(in_use).boxed())
+    }
+}
+
+/// Who verifies the certificate of a port.
+fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
+    match audience {
+        Audience::Peers => Verifier::Peers { member: config.name.clone(), cluster: OnceLock::new() },
+        Audience::Clients | Audience::Observers => {
+            let ports = [&config.client_tls, &config.peer_tls].into_iter().flatten();
+            Verifier::Clients {
+                hosts: config.advertise_client_urls.iter().map(HttpUrl::host).collect(),
+                ca_files: ports.filter_map(|files| files.trusted_ca.clone()).collect(),
+            }
+        }
     }
 }
 

@@ -5,7 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_types::ClusterId;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+
+use crate::observe::sanitize::sanitize;
+
+/// How much of a certificate's names is shown in messages.
+const MAX_SHOWN_BYTES: usize = 256;
 
 /// The scheme of a URI that names a member of one cluster: `lograft://CLUSTER/NAME`, with the cluster's id.
 const MEMBER_SCHEME: &str = "lograft://";
@@ -14,14 +19,20 @@ const MEMBER_SCHEME: &str = "lograft://";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Certificate {
     common_name: Option<String>,
+    /// Its distinguished name.
+    pub(super) subject: String,
     /// The name of its authority.
-    issuer: String,
+    pub(super) issuer: String,
     /// The number that its authority has given it, in hexadecimal.
     serial: String,
     /// Its DNS names and its URIs.
     names: Vec<String>,
     /// It may be used by a server, as a node's must.
-    is_of_server: bool,
+    pub(super) is_of_server: bool,
+    /// It may be used by a client, as a peer's must.
+    pub(super) is_of_client: bool,
+    pub(super) is_ca: bool,
+    pub(super) not_before: SystemTime,
     expires: SystemTime,
 }
 
@@ -41,14 +52,19 @@ impl Certificate {
             _ => None,
         });
         let usage = read.extended_key_usage().map_err(|error| unreadable(&error))?;
-        let expires = u64::try_from(read.validity().not_after.timestamp()).unwrap_or(0);
+        let time =
+            |time: ASN1Time| UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0));
         Ok(Self {
             common_name: common_name.map(str::to_owned),
+            subject: read.subject().to_string(),
             issuer: read.issuer().to_string(),
             serial: read.raw_serial_as_string(),
             names: names.collect(),
-            is_of_server: usage.is_none_or(|usage| usage.value.server_auth || usage.value.any),
-            expires: UNIX_EPOCH + Duration::from_secs(expires),
+            is_of_server: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
+            is_of_client: usage.is_none_or(|usage| usage.value.client_auth),
+            is_ca: read.is_ca(),
+            not_before: time(read.validity().not_before),
+            expires: time(read.validity().not_after),
         })
     }
 
@@ -65,14 +81,17 @@ impl Certificate {
     /// Whether it is of this member: one of its URIs is `lograft://CLUSTER/NAME`, or, if it has no such URI, one of its DNS
     /// names is the member's name. `cluster`: `None` while the cluster is not known.
     pub(crate) fn is_of(&self, member: &str, cluster: Option<ClusterId>) -> bool {
-        let is_bound = self.bound_to().next().is_some();
-        let is_named = if is_bound {
+        self.is_of_server && self.names(member, cluster)
+    }
+
+    /// Whether it has the name that [`Self::is_of`] asks for, whatever it may be used for.
+    pub(super) fn names(&self, member: &str, cluster: Option<ClusterId>) -> bool {
+        if self.bound_to().next().is_some() {
             let is_here = |of: &str| cluster.is_none_or(|cluster| of == cluster.to_string());
             self.bound_to().any(|(of, name)| name == member && is_here(of))
         } else {
             self.names.iter().any(|name| name == member)
-        };
-        self.is_of_server && is_named
+        }
     }
 
     /// What to do if it is of this member of another cluster, as after a restore; empty if it is not.
@@ -110,10 +129,16 @@ impl Certificate {
 /// Whose it is, for people.
 impl fmt::Display for Certificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (self.names.as_slice(), &self.common_name) {
-            ([], Some(name)) => write!(f, "{name:?}"),
-            ([], None) => f.write_str("nobody"),
-            (names, _) => f.write_str(&names.join(", ")),
-        }
+        let owner = match (self.names.as_slice(), &self.common_name) {
+            ([], Some(name)) => format!("{name:?}"),
+            ([], None) => "nobody".to_owned(),
+            (names, _) => names.join(", "),
+        };
+        f.write_str(&sanitize(&owner, MAX_SHOWN_BYTES))
     }
+}
+
+/// Formats a time of a certificate as in RFC 3339.
+pub(super) fn date(time: SystemTime) -> String {
+    lograft_client::date(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs())
 }

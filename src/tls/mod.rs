@@ -1,7 +1,8 @@
 //! TLS: on both ports, and from one node to another.
 //!
 //! Certificates and keys come from files, which may be replaced while the node runs ([`keep_fresh`]). New connections use
-//! the new files, and open ones go on. If the new files cannot be used, the node says so and keeps the old ones.
+//! the new files, and open ones go on. The node first checks the new files as its peers and clients would ([`verify`]). If
+//! they fail, it keeps the old ones, warns, and tries again every second: the files may be half-written, or not valid yet.
 //!
 //! Between nodes, both sides show a certificate that names a member ([`Certificate::is_of`]). So neither a client's
 //! certificate nor another member's opens a peer port. The address at which a member is reached need not be in it.
@@ -14,13 +15,15 @@ mod member;
 pub(crate) mod reload;
 #[cfg(test)]
 mod tests;
+mod verify;
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::future::poll_fn;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use lograft_client::tls::{self, EXPIRED};
@@ -28,7 +31,7 @@ use lograft_types::ClusterId;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
@@ -36,6 +39,9 @@ use tracing::{info, warn};
 
 pub(crate) use certificate::Certificate;
 pub(crate) use lograft_client::tls::today;
+pub(crate) use verify::Verifier;
+
+use certificate::date;
 
 use crate::client::net::Stream;
 use crate::config::PortTls;
@@ -69,6 +75,7 @@ pub(crate) const HANDSHAKE: u8 = 22;
 #[derive(Debug)]
 pub(crate) struct Tls {
     files: PortTls,
+    verifier: Verifier,
     current: Mutex<Current>,
     /// Told when there are new files.
     replaced: watch::Sender<()>,
@@ -76,22 +83,26 @@ pub(crate) struct Tls {
 
 #[derive(Debug)]
 struct Current {
-    loaded: Credentials,
+    loaded: Arc<Credentials>,
     versions: Vec<Version>,
+    /// Why the files on disk are not the ones in use.
+    rejection: Option<String>,
 }
 
 /// What the files say.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Credentials {
     server: Arc<ServerConfig>,
     /// For connections to other nodes; `None`: no authority is trusted.
     client: Option<Arc<ClientConfig>>,
     /// Whose certificates are taken; `None`: nobody needs one.
     authorities: Option<Arc<RootCertStore>>,
-    /// The node's certificate.
-    own: Certificate,
-    /// When that expires, or one between it and its authority.
-    expires: SystemTime,
+    /// The certificates in the CA file. If one was reissued under the same name, only the one that expires last.
+    cas: Vec<Certificate>,
+    /// The node's certificate, followed by its intermediates.
+    chain: Vec<CertificateDer<'static>>,
+    /// The contents of `chain`.
+    parsed: Vec<Certificate>,
     /// Everybody on this machine can read the key.
     is_key_public: bool,
 }
@@ -137,12 +148,25 @@ impl Tls {
     /// A sentence that names the file.
     pub(crate) fn open(files: PortTls) -> Result<Self, String> {
         let versions = versions(&files);
-        let loaded = load(&files)?;
+        let loaded = Arc::new(load(&files)?);
         Ok(Self {
             files,
-            current: Mutex::new(Current { loaded, versions }),
+            verifier: Verifier::Clients { hosts: Vec::new(), ca_files: Vec::new() },
+            current: Mutex::new(Current { loaded, versions, rejection: None }),
             replaced: watch::Sender::new(()),
         })
+    }
+
+    /// Sets whose checks the port's certificate has to pass. By default, those of clients about which nothing is known.
+    pub(crate) fn verified_by(self, verifier: Verifier) -> Self {
+        Self { verifier, ..self }
+    }
+
+    /// From now on, the certificate of a peer port must not be bound to another cluster than this one.
+    pub(crate) fn set_cluster(&self, id: ClusterId) {
+        if let Verifier::Peers { cluster, .. } = &self.verifier {
+            cluster.get_or_init(|| id);
+        }
     }
 
     /// Makes the handshake with whoever has connected.
@@ -155,10 +179,11 @@ impl Tls {
         if first != [HANDSHAKE] {
             return Ok(AcceptedStream::Plain(stream));
         }
-        let Credentials { server, authorities, .. } = self.loaded();
-        let stream = TlsAcceptor::from(server).accept(stream).await?;
+        let loaded = self.loaded();
+        let stream =
+            TlsAcceptor::from(Arc::clone(&loaded.server)).accept(stream).await.map_err(tls::explained)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let shown = PeerCertificate::read(chain, authorities).map_err(io::Error::other)?;
+        let shown = PeerCertificate::read(chain, loaded.authorities.clone()).map_err(io::Error::other)?;
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
@@ -174,9 +199,9 @@ impl Tls {
             if has_one_ended || !are_same(&self.loaded().authorities, &authorities) {
                 // Thousands of connections at once would hold up everything else.
                 sleep(VERIFIED_WITHIN.mul_f64(rand::random_range(0.0..1.0))).await;
-                authorities = self.loaded().authorities;
+                authorities = self.loaded().authorities.clone();
                 ends = ends.split_off(&today());
-                if !authorities.as_ref().is_some_and(|authorities| is_trusted(authorities, &chain)) {
+                if authorities.as_ref().is_none_or(|roots| verify::verify_client(roots, &chain).is_err()) {
                     return;
                 }
             }
@@ -207,7 +232,7 @@ impl Tls {
         member: &str,
         cluster: Option<ClusterId>,
     ) -> io::Result<client::TlsStream<Stream>> {
-        let config = self.loaded().client.expect("the files of a peer port name an authority");
+        let config = self.loaded().client.clone().expect("the files of a peer port name an authority");
         // The verifier does not look at the name: an address is not sent, either.
         let name = stream.peer_addr()?.ip().into();
         let stream = TlsConnector::from(config).connect(name, stream).await.map_err(tls::refusal)?;
@@ -224,83 +249,135 @@ impl Tls {
 
     /// When the certificate expires, or one between it and its authority.
     pub(crate) fn expires(&self) -> SystemTime {
-        self.loaded().expires
+        self.loaded().expires()
     }
 
-    /// Why other members will refuse this one, if they will.
-    pub(crate) fn misfit(&self, member: &str, cluster: ClusterId) -> Option<String> {
-        let Credentials { own, .. } = self.loaded();
-        let advice = || own.advice(member, Some(cluster));
-        let cert = self.files.cert.display();
-        (!own.is_of(member, Some(cluster))).then(|| {
-            format!("{cert} is of {own}, and not of {member}: the other nodes refuse it{}", advice())
-        })
+    /// When the CA that the port depends on expires (see [`Credentials::main_ca`]); `None` without a CA file.
+    pub(crate) fn ca_expires(&self) -> Option<SystemTime> {
+        self.loaded().main_ca().map(Certificate::expires)
+    }
+
+    /// Whether the port's certificate is valid for this member of this cluster.
+    pub(crate) fn is_of(&self, member: &str, cluster: ClusterId) -> bool {
+        self.loaded().own().is_of(member, Some(cluster))
     }
 
     /// What an operator should know about the files.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        self.loaded().warnings(&self.files)
+        let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
+        let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
+        warnings.extend(expiry_warning(&format!("{cert}: the"), loaded.expires()));
+        let defects = self.verifier.certain_defects(&loaded);
+        warnings.extend(defects.map(|defect| format!("{cert} will be refused: {defect}")));
+        warnings.extend(self.files.trusted_ca.iter().flat_map(|file| loaded.ca_warnings(file)));
+        if loaded.is_key_public {
+            warnings.push(format!(
+                "everybody on this machine can read the key {key}: take that right away (chmod o-r; for a secret in \
+                 Kubernetes, defaultMode: 0440)"
+            ));
+        }
+        warnings
     }
 
-    fn loaded(&self) -> Credentials {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).loaded.clone()
+    fn log_warnings(&self) {
+        for warning in self.warnings() {
+            warn!("{warning}");
+        }
     }
 
-    /// Reads the files again if they have changed, or in any case.
+    fn current(&self) -> MutexGuard<'_, Current> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn loaded(&self) -> Arc<Credentials> {
+        Arc::clone(&self.current().loaded)
+    }
+
+    /// Reads the files again if they have changed or were rejected, or in any case.
     fn refresh(&self, in_any_case: bool) {
         // Before they are read: a file that changes meanwhile is read again.
         let versions = versions(&self.files);
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        let are_new = versions != current.versions;
+        let are_new = {
+            let mut current = self.current();
+            std::mem::replace(&mut current.versions, versions) != current.versions
+                || current.rejection.is_some()
+        };
         if !in_any_case && !are_new {
             return;
         }
-        current.versions = versions;
         let cert = self.files.cert.display();
-        match load(&self.files) {
+        let checked =
+            load(&self.files).and_then(|new| match self.verifier.regression(&self.loaded(), &new) {
+                Some(defects) => Err(format!("{cert}: {defects}")),
+                None => Ok(new),
+            });
+        match checked {
             Ok(loaded) => {
-                info!(%cert, "new connections use the new files for TLS");
-                warn_of(&self.files, &loaded);
-                current.loaded = loaded;
+                let mut current = self.current();
+                (current.loaded, current.rejection) = (Arc::new(loaded), None);
                 drop(current);
+                info!(%cert, "new connections use the new files for TLS");
+                self.log_warnings();
                 if are_new {
                     self.replaced.send_replace(());
                 }
             }
-            Err(error) => warn!(%cert, error, "the new files for TLS cannot be used: the old ones still are"),
+            Err(error) => {
+                let rejection = format!(
+                    "the new TLS files cannot be used, so the old ones still are; fix them before the node restarts: {error}"
+                );
+                if self.current().rejection.replace(rejection.clone()).as_ref() != Some(&rejection)
+                    || in_any_case
+                {
+                    warn!("{rejection}");
+                }
+            }
         }
     }
 }
 
 impl Credentials {
-    fn warnings(&self, files: &PortTls) -> Vec<String> {
-        let key = files.key.display();
-        let public = self.is_key_public.then(|| {
+    /// The node's certificate.
+    fn own(&self) -> &Certificate {
+        &self.parsed[0]
+    }
+
+    /// When the node's certificate expires, or one of its intermediates.
+    fn expires(&self) -> SystemTime {
+        self.parsed.iter().map(Certificate::expires).min().expect("there is a certificate")
+    }
+
+    /// The CA that issued the node's chain. If the CA file does not have it, the one there that expires last.
+    fn main_ca(&self) -> Option<&Certificate> {
+        let is_issuer = |ca: &Certificate| self.parsed.iter().any(|issued| issued.issuer == ca.subject);
+        self.cas.iter().max_by_key(|ca| (is_issuer(ca), ca.expires()))
+    }
+
+    /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
+    fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
+        let (file, main) = (file.display(), self.main_ca());
+        // It may be left over from a rotation, or still sign for clients or peers.
+        let other = self.cas.iter().filter(|ca| Some(*ca) != main).min_by_key(|ca| ca.expires());
+        let other = other.filter(|ca| ca.expires() <= today() + WARNING).map(|ca| {
+            let verb = if ca.expires() < today() { "expired" } else { "expires" };
             format!(
-                "everybody on this machine can read the key {key}: take that right away (chmod o-r; for a secret in \
-                 Kubernetes, defaultMode: 0440)"
+                "{file}: the CA {ca} {verb} on {}: renew it, or remove it if it is no longer used",
+                date(ca.expires())
             )
         });
-        expiry_warning(self.expires).into_iter().chain(public).collect()
+        main.and_then(|ca| expiry_warning(&format!("{file}: the CA"), ca.expires())).into_iter().chain(other)
     }
 }
 
-/// Warns if the certificate has expired or will soon, or if its key is no secret.
-fn warn_of(files: &PortTls, loaded: &Credentials) {
-    for warning in loaded.warnings(files) {
-        warn!(cert = %files.cert.display(), "{warning}");
-    }
-}
-
-/// What there is to say about a certificate that has expired or will soon.
-fn expiry_warning(expires: SystemTime) -> Option<String> {
+/// The warning for a certificate that has expired or will soon. `which`: the words before "certificate".
+fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
     match expires.duration_since(today()) {
         Ok(left) if left > WARNING => None,
         Ok(left) => {
             let days = left.as_secs() / DAY.as_secs();
-            Some(format!("the certificate expires in {days} days: replace its file"))
+            Some(format!("{which} certificate expires in {days} days: replace its file"))
         }
-        Err(_) => Some(format!("the {EXPIRED}: replace its file")),
+        Err(_) => Some(format!("{which} {EXPIRED}: replace its file")),
     }
 }
 
@@ -309,7 +386,7 @@ pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
     let (mut warned, mut told) = (Instant::now(), reload::listen());
     loop {
         if warned.elapsed() >= DAY {
-            ports.iter().for_each(|port| warn_of(&port.files, &port.loaded()));
+            ports.iter().for_each(|port| port.log_warnings());
             warned = Instant::now();
         }
         let asked = tokio::select! {
@@ -321,17 +398,10 @@ pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
     }
 }
 
-/// Whether a certificate, with those between it and its authority, is of one of these authorities, and valid now.
-fn is_trusted(authorities: &Arc<RootCertStore>, chain: &[CertificateDer<'static>]) -> bool {
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), tls::provider());
-    let Ok(verifier) = verifier.build() else { return false };
-    let Some((own, between)) = chain.split_first() else { return false };
-    verifier.verify_client_cert(own, between, UnixTime::now()).is_ok()
-}
-
 fn versions(files: &PortTls) -> Vec<Version> {
     let version = |path: &Path| {
-        let metadata = std::fs::metadata(path).ok()?;
+        // A pipe can be read only once.
+        let metadata = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
         Some((metadata.modified().ok()?, metadata.len(), metadata.mode()))
     };
     files.all().map(version).collect()
@@ -339,11 +409,9 @@ fn versions(files: &PortTls) -> Vec<Version> {
 
 fn load(files: &PortTls) -> Result<Credentials, String> {
     let (cert, key) = (tls::certificates(&files.cert)?, tls::private_key(&files.key)?);
-    let authorities = files.trusted_ca.as_deref().map(tls::authorities).transpose()?.map(Arc::new);
     let misfit = |error| tls::misfit(&files.cert, &files.key, &error);
-    let read = cert.iter().map(|der| Certificate::read(der)).collect::<Result<Vec<_>, _>>();
-    let read = read.map_err(|error| format!("{}: {error}", files.cert.display()))?;
-    let expires = read.iter().map(Certificate::expires).min().expect("there is a certificate");
+    let parsed = parse(&files.cert, &cert)?;
+    let (authorities, cas) = files.trusted_ca.as_deref().map(load_cas).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let server = server.expect("the provider has them");
@@ -359,13 +427,28 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    let client = authorities.clone().map(|authorities| member::client(authorities, cert, key));
+    let client = authorities.clone().map(|authorities| member::client(authorities, cert.clone(), key));
     Ok(Credentials {
         authorities,
         server: Arc::new(server),
         client: client.transpose().map_err(misfit)?.map(Arc::new),
-        own: read.into_iter().next().expect("there is a certificate"),
-        expires,
+        cas: cas.unwrap_or_default(),
+        chain: cert,
+        parsed,
         is_key_public: std::fs::metadata(&files.key).is_ok_and(|key| key.mode() & READABLE_BY_OTHERS != 0),
     })
+}
+
+/// Reads a CA file: for the verifiers, and for [`Credentials::cas`].
+fn load_cas(file: &Path) -> Result<(Arc<RootCertStore>, Vec<Certificate>), String> {
+    let certificates = tls::certificates(file)?;
+    let mut cas = parse(file, &certificates)?;
+    cas.sort_by_key(|ca| (ca.subject.clone(), Reverse(ca.expires())));
+    cas.dedup_by(|one, other| one.subject == other.subject);
+    Ok((Arc::new(tls::root_store(file, certificates)?), cas))
+}
+
+fn parse(file: &Path, certificates: &[CertificateDer<'_>]) -> Result<Vec<Certificate>, String> {
+    let parsed: Result<_, _> = certificates.iter().map(|der| Certificate::read(der)).collect();
+    parsed.map_err(|error| format!("{}: {error}", file.display()))
 }

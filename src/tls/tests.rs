@@ -9,9 +9,11 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+mod renewal;
+
 use super::*;
 use crate::scripted_node;
-use lograft_cli::authority::{Authority, Folders, Pair, alternative_names, params};
+use lograft_cli::authority::{Authority, Folders, Pair, alternative_names, params, provide};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const HERE: &str = "127.0.0.1";
@@ -105,10 +107,11 @@ async fn a_port_that_asks_for_certificates_takes_only_valid_ones_of_its_authorit
     let Pair { cert: own, key: of_own } = Pair::at(clients.dir.path(), "alone");
     std::fs::write(own, alone.self_signed(&key).unwrap().pem()).unwrap();
     std::fs::write(of_own, key.serialize_pem()).unwrap();
-    let refused = [None, Some((&strangers, "eve")), Some((&clients, "server")), Some((&clients, "alone"))];
+    let refused = [None, Some((&strangers, "eve")), Some((&clients, "alone"))];
     for refused in refused {
         assert_says(get(endpoint(), ours.of_client(refused)).await, "another certificate (--cert, --key)");
     }
+    assert_says(get(endpoint(), ours.of_client(Some((&clients, "server")))).await, "extended key usage");
     // The client looks at its own file, if it knows the authority.
     let old = TlsFiles { cacert: Some(both(&ours, &clients)), ..ours.of_client(Some((&clients, "old"))) };
     assert_says(get(endpoint(), old).await, "old.crt (--cert) has expired");
@@ -264,6 +267,33 @@ fn a_certificate_in_a_folder_is_renewed_there_and_keeps_its_names() {
 }
 
 #[test]
+fn a_key_is_never_replaced_by_one_of_another_kind() {
+    let ca = Ca::with_node(HERE);
+    let (dir, authority) = (ca.dir.path(), &ca.authority);
+    authority.issue_client("ann", YEAR).unwrap();
+    std::fs::copy(ca.cert(), dir.join("clients.crt")).unwrap();
+    std::fs::write(dir.join("lone.key"), "a key").unwrap();
+    let contents = || {
+        let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (std::fs::read(&path).unwrap(), path)).collect::<BTreeSet<_>>()
+    };
+    let before = contents();
+    for (error, words) in [
+        (authority.issue_client("node", YEAR).unwrap_err(), "belongs to a node"),
+        (authority.issue_node("ann", &[], YEAR).unwrap_err(), "belongs to a client"),
+        (authority.issue_client("clients", YEAR).unwrap_err(), "belongs to a CA"),
+        (authority.issue_node("ca", &[], YEAR).unwrap_err(), "belongs to a CA"),
+        (authority.issue_client("lone", YEAR).unwrap_err(), "without a certificate"),
+        (provide(dir, ["node", "ann"], &[]).unwrap_err(), "belongs to a client"),
+        (provide(dir, ["node", "admin"], &[]).unwrap_err(), "the name of the client"),
+    ] {
+        assert!(error.contains(words), "{error:?} does not say {words:?}");
+    }
+    assert_eq!(contents(), before);
+    authority.issue_client("ann", YEAR).expect("a renewal");
+}
+
+#[test]
 fn an_authority_signs_only_with_the_key_of_its_own_certificate() {
     let (old, new) = (Ca::new(), Ca::new());
     let both = [&new, &old].map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).concat();
@@ -292,9 +322,9 @@ fn a_uri_names_a_member_of_one_cluster() {
 
 #[test]
 fn a_certificate_that_expires_soon_is_reported() {
-    assert_eq!(expiry_warning(today() + YEAR), None);
-    assert!(expiry_warning(today() + 12 * DAY + DAY / 2).unwrap().contains("in 12 days"));
-    assert!(expiry_warning(today() - DAY).unwrap().contains("has expired"));
+    assert_eq!(expiry_warning("the", today() + YEAR), None);
+    assert!(expiry_warning("the", today() + 12 * DAY + DAY / 2).unwrap().contains("in 12 days"));
+    assert!(expiry_warning("the", today() - DAY).unwrap().contains("has expired"));
 }
 
 #[test]

@@ -116,6 +116,38 @@ async fn a_cluster_with_certificates_changes_its_authority_under_load_and_refuse
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports_it() {
+    let data = tempfile::tempdir().expect("a directory");
+    let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
+    cluster.says("the cluster is ready", 0).await;
+    let certs = cluster.dir.join("certs");
+    let file = |name: &str| certs.join(name).into_os_string().into_string().expect("text");
+    let made = run(&["cert", "node", "web1", "--dir", &file("")]);
+    assert_eq!(made.0, 0, "{made:?}");
+    for node in ["n1", "n2", "n3"] {
+        for end in ["key", "crt"] {
+            let wrong = fs::read(certs.join("web1").with_extension(end)).expect("it was made");
+            replace(&certs.join(node).with_extension(end), &wrong);
+        }
+    }
+    let client = ["--cacert", &file("ca.crt"), "--cert", &file("admin.crt"), "--key", &file("admin.key")];
+    let endpoint = format!("https://127.0.0.1:{}", cluster.base);
+    let begun = Instant::now();
+    loop {
+        let (_, findings, errors) = run(&[&["doctor", "--endpoints", &endpoint][..], &client].concat());
+        if ["n1", "n2", "n3"].iter().all(|node| findings.contains(&format!("not for {node}"))) {
+            break;
+        }
+        assert!(begun.elapsed() < PATIENCE, "{findings}{errors}");
+        pause().await;
+    }
+    write(cluster.base, files(&certs, &certs, "admin")).await.expect("the old certificates are still in use");
+    let log = fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
+    assert!(log.contains("not for n1"), "{log}");
+    cluster.stop().await;
+}
+
 /// The configuration of n3 has no n4, and its certificate is for no cluster: n3 has to ask the others who n4 is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_away_believes_a_leader_that_came_meanwhile() {

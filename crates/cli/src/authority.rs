@@ -54,6 +54,13 @@ pub fn provide<'a>(
     hosts: &[String],
 ) -> Result<(), String> {
     let (ca, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
+    // Checked first, so that a refusal leaves all files as they were.
+    let nodes: Vec<_> = nodes.into_iter().collect();
+    if nodes.contains(&ADMIN) {
+        return Err(format!("{ADMIN:?} is the name of the client: choose another name for the node"));
+    }
+    nodes.iter().try_for_each(|node| Pair::at(dir, node).check_replaceable(Kind::Node))?;
+    Pair::at(dir, ADMIN).check_replaceable(Kind::Client)?;
     let is_there = Authority::files(dir).key.exists();
     let authority = if is_there { Authority::open(dir) } else { Authority::create(dir, ca) }?;
     for node in nodes {
@@ -127,6 +134,9 @@ impl Folders {
     /// Makes a folder, with the certificate of the nodes' authority and these.
     fn folder(&self, name: &str, more: &[(&Path, &str)]) -> Result<PathBuf, String> {
         let folder = self.dir.join(name);
+        if Authority::files(&folder).key.exists() {
+            return Err(format!("the folder {name} holds another CA: choose another name"));
+        }
         let cannot = |path: &Path, error: io::Error| format!("cannot write {}: {error}", path.display());
         fs::create_dir_all(&folder).map_err(|error| cannot(&folder, error))?;
         let nodes = Authority::files(&self.dir).cert;
@@ -209,7 +219,9 @@ impl Authority {
             })
         };
         let unfit = |path: &Path, error: rcgen::Error| format!("{}: {error}", path.display());
-        let signing = KeyPair::from_pem(&read(&key)?).map_err(|error| unfit(&key, error))?;
+        let pem = read(&key)?;
+        tls::check_unencrypted(&key, pem.as_bytes())?;
+        let signing = KeyPair::from_pem(&pem).map_err(|error| unfit(&key, error))?;
         read(&cert)?;
         // While an authority replaces another one, the file has the certificates of both.
         let own = tls::certificates(&cert)?.into_iter().find(|der| {
@@ -237,8 +249,9 @@ impl Authority {
     /// own machine, and at these hosts. It replaces an earlier one of the same name, and keeps the hosts of that.
     ///
     /// # Errors
-    /// A host that no certificate can have, or a file that cannot be written.
+    /// The name is not a node's, a host is invalid, or a file cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
+        Pair::at(&self.dir, name).check_replaceable(Kind::Node)?;
         let mut params = params(&format!("Lograft node {name}"), valid);
         params.subject_alt_names = vec![dns_name(name)?];
         for host in LOOPBACK.into_iter().chain(hosts.iter().map(String::as_str)) {
@@ -258,8 +271,9 @@ impl Authority {
     /// Makes the certificate of a client. It replaces an earlier one of the same name.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// The name is not a client's, or a file cannot be written.
     pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
+        Pair::at(&self.dir, name).check_replaceable(Kind::Client)?;
         let mut params = params(name, valid);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         self.issue(name, params)
@@ -279,7 +293,53 @@ impl Authority {
     }
 }
 
+/// Whom a certificate is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ca,
+    Node,
+    Client,
+}
+
+impl Kind {
+    fn read(cert: &Path) -> Result<Self, String> {
+        let chain = tls::certificates(cert)?;
+        let (_, leaf) =
+            X509Certificate::from_der(&chain[0]).map_err(|error| format!("{}: {error}", cert.display()))?;
+        let is_server = match leaf.extended_key_usage() {
+            Ok(Some(usage)) => usage.value.server_auth || usage.value.any,
+            Ok(None) | Err(_) => matches!(leaf.subject_alternative_name(), Ok(Some(_))),
+        };
+        Ok(match (leaf.is_ca(), is_server) {
+            (true, _) => Self::Ca,
+            (false, true) => Self::Node,
+            (false, false) => Self::Client,
+        })
+    }
+
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ca => "a CA",
+            Self::Node => "a node",
+            Self::Client => "a client",
+        }
+    }
+}
+
 impl Pair {
+    /// Checks that the files do not exist, or are known to be of this kind.
+    fn check_replaceable(&self, kind: Kind) -> Result<(), String> {
+        let (cert, key) = (self.cert.display(), self.key.display());
+        let why = match self.cert.exists().then(|| Kind::read(&self.cert)) {
+            None if !self.key.exists() => return Ok(()),
+            None => format!("{key} exists without a certificate that shows whose key it is"),
+            Some(Ok(found)) if found == kind => return Ok(()),
+            Some(Ok(found)) => format!("{cert} belongs to {}, not to {}", found.as_str(), kind.as_str()),
+            Some(Err(why)) => why,
+        };
+        Err(format!("{why}; choose another name, or delete the certificate and its key first"))
+    }
+
     /// Writes both files. A node that reads them in between finds that they do not fit, and reads them again.
     fn write(&self, cert: &str, key: &KeyPair) -> Result<(), String> {
         for (path, text, mode) in [(&self.key, &*key.serialize_pem(), 0o600), (&self.cert, cert, 0o644)] {
@@ -308,9 +368,7 @@ pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
         return Ok(Vec::new());
     }
     let unreadable = |error: &dyn fmt::Display| format!("{}: {error}", cert.display());
-    let ders = tls::certificates(cert);
-    let ders =
-        ders.map_err(|why| format!("{why}; for a new one without the hosts of this one, delete it first"))?;
+    let ders = tls::certificates(cert)?;
     let Some(der) = ders.first() else { return Ok(Vec::new()) };
     let (_, read) = X509Certificate::from_der(der).map_err(|error| unreadable(&error))?;
     let names = read.subject_alternative_name().map_err(|error| unreadable(&error))?;

@@ -23,6 +23,7 @@ The authority in --peer-trusted-ca-file should sign for the nodes of this cluste
 another one, or just tokens: with --folders, that is clients.crt, for --trusted-ca-file.
 
 To renew a certificate, make it again, and replace the files while the node runs. It keeps its hosts.
+The files of a node are never replaced by those of a client, nor the other way round.
 
 Clients may reach a node at its name and at localhost in any case; --host adds other places.";
 

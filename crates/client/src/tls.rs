@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
@@ -21,6 +21,10 @@ pub fn today() -> SystemTime {
 
 /// How everybody says that a certificate has expired, so that the diagnosis recognizes it.
 pub const EXPIRED: &str = "certificate has expired";
+
+/// Why the certificate of a CA is refused from a node or a client.
+pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstraints CA:TRUE), which a node or a client \
+                              cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
 
 /// The files for endpoints with `https://`, all in PEM. Each new connection reads them again, so they can be replaced at any
 /// time.
@@ -51,7 +55,12 @@ impl TlsFiles {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             )) => Some(format!("{} (--cert) has expired: make a new certificate", cert.display())),
-            _ => None,
+            // Nodes may trust other CAs than this client does.
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => None,
+            Err(error) => Some(format!("{} (--cert) cannot be used: {}", cert.display(), explain(&error))),
         }
     }
 
@@ -94,6 +103,9 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
             Err(format!("{}: there is no certificate in it: it has to be in PEM", path.display()))
         }
         Ok(certificates) => Ok(certificates),
+        Err(pem::Error::MissingSectionEnd { .. }) => {
+            Err(unreadable(path, &"it ends in the middle of a certificate"))
+        }
         Err(error) => Err(unreadable(path, &error)),
     }
 }
@@ -102,8 +114,29 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 ///
 /// # Errors
 /// A sentence that names the file, and nothing that is in it.
+#[expect(clippy::disallowed_methods, reason = "a key file is not part of a data directory")]
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, &error))
+    let pem = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
+    check_unencrypted(path, &pem)?;
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
+        pem::Error::NoItemsFound => unreadable(path, &"there is no private key in it: it has to be in PEM"),
+        pem::Error::MissingSectionEnd { .. } => unreadable(path, &"it ends in the middle of a key"),
+        error => unreadable(path, &error),
+    })
+}
+
+/// Checks that the contents of a key file are not protected by a passphrase, in PKCS #8 or in OpenSSL's older format.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
+    let pem = String::from_utf8_lossy(pem);
+    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        let why =
+            "the key is encrypted with a passphrase, which is not supported: decrypt it with `openssl pkey`";
+        return Err(unreadable(path, &why));
+    }
+    Ok(())
 }
 
 /// Reads the certificates of authorities.
@@ -111,9 +144,17 @@ pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 /// # Errors
 /// A sentence that names the file.
 pub fn authorities(path: &Path) -> Result<RootCertStore, String> {
+    root_store(path, certificates(path)?)
+}
+
+/// Trusts these CA certificates, which were read from `path`.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
     let mut store = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        store.add(certificate).map_err(|error| format!("{}: not a certificate: {error}", path.display()))?;
+    for certificate in certificates {
+        store.add(certificate).map_err(|error| unreadable(path, &explain(&error)))?;
     }
     Ok(store)
 }
@@ -124,7 +165,7 @@ pub fn misfit(cert: &Path, key: &Path, error: &Error) -> String {
         Error::InconsistentKeys(_) => {
             format!("{} is not the key of the certificate in {}", key.display(), cert.display())
         }
-        error => format!("{} and {} cannot be used: {error}", cert.display(), key.display()),
+        error => format!("{} and {} cannot be used: {}", cert.display(), key.display(), explain(error)),
     }
 }
 
@@ -143,7 +184,55 @@ pub fn refusal(error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => format!("the node's {EXPIRED}"),
-        _ => return error,
+        _ => return explained(error),
     };
     io::Error::other(words)
+}
+
+/// Rewords the error of a handshake with [`explain`], if it is about a certificate.
+pub fn explained(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(invalid @ Error::InvalidCertificate(_)) => io::Error::other(explain(invalid)),
+        _ => error,
+    }
+}
+
+/// Describes an error of the TLS library in plain words. The library prints many of them as Rust debug text.
+pub fn explain(error: &Error) -> String {
+    use CertificateError as Invalid;
+    let Error::InvalidCertificate(invalid) = error else { return error.to_string() };
+    let words = match invalid {
+        Invalid::Expired | Invalid::ExpiredContext { .. } => return format!("the {EXPIRED}"),
+        Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
+            "the certificate is not valid yet: check the clocks"
+        }
+        // The signature is wrong if two CAs have the same name.
+        Invalid::UnknownIssuer | Invalid::BadSignature => {
+            "the certificate is not signed by a trusted CA, or an intermediate certificate is missing from its file"
+        }
+        Invalid::BadEncoding => "the certificate is malformed",
+        Invalid::UnsupportedSignatureAlgorithmContext { .. }
+        | Invalid::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "the certificate has an unsupported signature algorithm, such as SHA-1"
+        }
+        // The library does not export the type of these errors.
+        Invalid::Other(other) => match other.to_string().as_str() {
+            "UnsupportedCertVersion" => {
+                "the certificate is X.509 version 1, and only version 3 is supported: issue it with a subjectAltName \
+                 extension (`openssl x509 -extfile`), or with `lograft cert`"
+            }
+            "CaUsedAsEndEntity" => CA_AS_LEAF,
+            "EndEntityUsedAsCa" => {
+                "the certificate is signed by one that is not a CA (basicConstraints CA:TRUE)"
+            }
+            "UnsupportedCriticalExtension" => {
+                "the certificate has a critical extension that is not supported"
+            }
+            "PathLenConstraintViolated" => "the certificate chain has more intermediates than its CA allows",
+            "NameConstraintViolation" => "the certificate has a name that its CA may not sign for",
+            other => return format!("the certificate is invalid ({other})"),
+        },
+        _ => return error.to_string(),
+    };
+    words.to_owned()
 }

@@ -168,7 +168,7 @@ fn an_unknown_leader_is_absent() {
 
 fn status() -> v1::StatusResponse {
     let latency = |stage: &str, p99_us| v1::StageLatency { stage: stage.into(), p99_us };
-    let port = v1::PortStatus { of: "peers".into(), tls: true, certificate_expires: 5 };
+    let port = v1::PortStatus { of: "peers".into(), tls: true, certificate_expires: 5, ca_expires: 0 };
     v1::StatusResponse {
         header: HEADER,
         leader_id: 2,
