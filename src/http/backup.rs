@@ -1,7 +1,7 @@
 //! Database files: one is written, or streamed as a backup.
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Request, Response, StatusCode};
 use tokio_stream::StreamExt;
@@ -25,9 +25,9 @@ pub(super) async fn get(api: Api, parts: &Parts) -> Result<Response<Body>, ApiEr
     let backup = api.backup(request, None).await?;
     let disposition = format!("attachment; filename=\"{}\"", backup.file_name());
     let size_bytes = backup.size_bytes();
-    let mut response = Response::new(Body::from_stream(backup.map(|chunk| chunk.map(|chunk| chunk.data))));
+    let body = Body::from_stream(backup.map(|chunk| chunk.map(|chunk| chunk.data)));
+    let mut response = respond::stream("application/x-ndjson", body);
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/x-ndjson"));
     headers.insert(CONTENT_LENGTH, HeaderValue::from(size_bytes));
     let disposition = HeaderValue::from_str(&disposition).expect("hexadecimal numbers are plain text");
     headers.insert(CONTENT_DISPOSITION, disposition);

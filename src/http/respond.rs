@@ -61,6 +61,14 @@ pub(super) fn without_body(response: Response<Body>) -> Response<Body> {
     Response::from_parts(parts, Body::empty())
 }
 
+/// A response whose body is produced over time. Without `X-Accel-Buffering: no`, nginx holds it back until its buffer is
+/// full.
+pub(super) fn stream(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = with_type(StatusCode::OK, content_type, body);
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
 pub(super) fn with_type(status: StatusCode, content_type: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;

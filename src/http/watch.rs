@@ -6,7 +6,7 @@
 use std::convert::Infallible;
 
 use axum::body::Body;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::CACHE_CONTROL;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Response};
 use bytes::Bytes;
@@ -49,8 +49,7 @@ pub(super) async fn get(api: &Api, parts: &Parts) -> Result<Response<Body>, ApiE
         let cost_bytes = news.as_ref().map_or(0, WatchMessage::cost_bytes);
         Ok::<_, Infallible>(offload(tenant, cost_bytes, move || event(news.map(Into::into))).await)
     });
-    let mut response = Response::new(Body::from_stream(events));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    let mut response = respond::stream(EVENT_STREAM, Body::from_stream(events));
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }

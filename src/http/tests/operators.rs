@@ -15,6 +15,7 @@ async fn a_file_is_written_and_streamed_with_its_length_and_name() {
     let backup = edge.get("/v1/backup").await;
     assert_eq!(backup.status(), 200);
     assert_eq!(backup.header("content-type"), "application/x-ndjson");
+    assert_eq!(backup.header("x-accel-buffering"), "no");
     assert_eq!(backup.header("content-length"), backup.body.len().to_string());
     let name = "attachment; filename=\"lograft-00000000000000c1-000000000000001f.db\"";
     assert_eq!(backup.header("content-disposition"), name);

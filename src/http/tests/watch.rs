@@ -21,6 +21,7 @@ async fn a_watch_sends_events_whose_ids_let_it_go_on() {
     };
     let response = watch("/v1/watch?key=a", None).await;
     assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");
+    assert_eq!(response.headers()["x-accel-buffering"], "no");
     let mut stream = response.into_body().into_data_stream();
     assert_eq!(heard(&mut stream).await, "id: 2\n\n", "a browser remembers it, and tells nobody");
     edge.send("DELETE", "/v1/kv/a", Body::empty()).await;
