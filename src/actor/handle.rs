@@ -11,6 +11,7 @@ use lograft_types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::slow_requests;
 use super::timeline::Batch;
 use crate::actor::change_feed::ChangeFeed;
 use crate::api::caller;
@@ -114,7 +115,7 @@ pub(crate) struct ForwardResponder {
     id: u64,
     /// Has capacity for a response to every request that may be open on the stream.
     responses: mpsc::Sender<ForwardResult>,
-    sent_at: Instant,
+    pub(super) sent_at: Instant,
     trace: Option<Trace>,
 }
 
@@ -233,6 +234,7 @@ impl NodeHandle {
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
         let (patience_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
+        let method = slow_requests::method_name(&request);
         // An `async fn` would hold the request twice: see `docs/decisions/write-path.md`.
         async move {
             let asked_at = Instant::now();
@@ -242,7 +244,7 @@ impl NodeHandle {
             let response =
                 self.submit(request, patience_ms.saturating_sub(waited_ms), sent_at, trace.clone())?;
             match response.await {
-                Ok(answer) => self.measured(answer, sent_at, is_write, trace),
+                Ok(answer) => self.measured(answer, method, sent_at, is_write, trace),
                 // The actor answers every request before it ends, so only a panic can drop one.
                 Err(_) if is_write => {
                     Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() })
@@ -278,6 +280,7 @@ impl NodeHandle {
     fn measured(
         &self,
         answer: Answer,
+        method: &str,
         sent_at: Instant,
         is_write: bool,
         trace: Option<Trace>,
@@ -286,7 +289,10 @@ impl NodeHandle {
         let now = Instant::now();
         let waited = now.saturating_duration_since(answered_at);
         self.metrics.took(Stage::Answer, waited);
-        self.metrics.tell_if_slow(now - sent_at, is_write, waited, batch.as_ref());
+        // The actor logs the earlier stages.
+        self.metrics.if_slow(waited, is_write, |others| {
+            slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
+        });
         if let Some(trace) = trace {
             if let Some(batch) = batch {
                 batch.add_to(&trace, sent_at, answered_at);

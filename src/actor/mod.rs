@@ -21,6 +21,7 @@ mod log_outbox;
 mod outbox;
 mod outlets;
 mod peers;
+mod slow_requests;
 pub mod snapshot_files;
 #[cfg(test)]
 mod tests;
@@ -41,14 +42,16 @@ use clock::Clock;
 use handle::{DamageReport, ForwardResponder, Permit, StatusRequest};
 use log_outbox::LogOutbox;
 use lograft_node::{
-    ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardToken, HaltReason, Load, Node,
-    NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState, Transfer,
+    ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
+    Load, Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState,
+    Transfer,
 };
 use lograft_raft::ReplyTo;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
 use outlets::Outlets;
 use peers::{PEER_LANE, PendingCall};
+use slow_requests::{SlowRequests, Timing};
 use timeline::Timeline;
 use tokens::Tokens;
 
@@ -60,7 +63,6 @@ pub use outlets::PeerOutlets;
 pub(crate) use peers::PeerEvent;
 use peers::PeerStream;
 pub use peers::{ActorGone, PeerHandle};
-pub(crate) use timeline::Batch;
 
 use crate::actor::change_feed::ChangeFeed;
 use crate::actor::snapshot_files::SnapshotFiles;
@@ -146,6 +148,7 @@ pub struct Actor {
     removed: Option<LogIndex>,
     metrics: Arc<Metrics>,
     timeline: Timeline,
+    slow: SlowRequests,
     /// The number of the present turn.
     turn: u64,
     /// The leader that was counted last.
@@ -159,6 +162,7 @@ struct OpenRequest {
     permit: Permit,
     /// The turn in which the node has taken it.
     turn: u64,
+    timing: Timing,
     trace: Option<Trace>,
 }
 
@@ -169,6 +173,7 @@ struct OpenForward {
     _permit: Permit,
     /// The turn in which the node has taken it.
     turn: u64,
+    timing: Timing,
 }
 
 /// The input of one turn.
@@ -234,6 +239,7 @@ impl Actor {
             unfinished: false,
             removed: None,
             timeline: Timeline::new(Arc::clone(&metrics)),
+            slow: SlowRequests::new(Arc::clone(&metrics)),
             metrics,
             turn: 0,
             leader: None,
@@ -353,6 +359,7 @@ impl Actor {
     /// Notes when the writes of this node reach the next stage, if it leads. `appended`: the last entry of this turn.
     fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
         let raft = self.node.raft();
+        self.slow.set_leader(raft.leader(), began);
         if let Some(leader) = raft.leader().filter(|leader| self.leader != Some(*leader)) {
             self.leader = Some(leader);
             self.metrics.leader_changes.inc();
@@ -416,13 +423,15 @@ impl Actor {
                 sent_at,
                 trace,
             }) => {
-                let open = OpenRequest { respond, permit, turn: self.turn, trace };
+                let timing = Timing::client(&request, sent_at);
+                let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
                 let token = ClientToken(self.requests.insert(open));
                 turn.sent_at.push(sent_at);
                 turn.events.push(Event::Client { token, request, timeout_ms });
             }
             ClientMessage::Forward(PendingForward { request, timeout_ms, respond, permit }) => {
-                let open = OpenForward { respond, _permit: permit, turn: self.turn };
+                let timing = Timing::forwarded(&request, respond.sent_at);
+                let open = OpenForward { respond, _permit: permit, turn: self.turn, timing };
                 let token = ForwardToken(self.forwards.insert(open));
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
@@ -477,6 +486,8 @@ impl Actor {
             PeerEvent::Event(event) => {
                 if let Event::LinkLost { to } = event {
                     turn.lost_links.push(to);
+                } else if let Event::ForwardDone { id, result: Ok(_) } = event {
+                    self.slow.forward_done(id);
                 }
                 turn.events.push(event);
             }
@@ -521,18 +532,24 @@ impl Actor {
             let request = self.requests.remove(token.0).expect("the node answers each token once");
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
             let batch = if is_write { self.timeline.of(request.turn).cloned() } else { None };
+            self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
             // Its request is executed even if the caller is gone.
             request.respond.send_with(result, now, batch);
         }
         for (token, result) in take(&mut effects.forward_responses) {
             let request = self.forwards.remove(token.0).expect("the node answers each token once");
-            request.respond.send(result, self.timeline.of(request.turn));
+            let is_write = matches!(result, Ok(ForwardResponse::Applied { .. }));
+            let batch = self.timeline.of(request.turn).filter(|_| is_write);
+            self.slow.finish(&request.timing, batch, &self.node, now);
+            request.respond.send(result, batch);
         }
         for mut forward in take(&mut effects.forwards) {
             let id = forward.id;
-            let client = forward.client.and_then(|token| self.requests.get(token.0));
-            forward.traceparent = client.and_then(|client| client.trace.as_ref()).map(Trace::traceparent);
-            forward.tenant = client.map_or(0, |client| client.permit.tenant().get());
+            if let Some(client) = forward.client.and_then(|token| self.requests.get_mut(token.0)) {
+                forward.traceparent = client.trace.as_ref().map(Trace::traceparent);
+                forward.tenant = client.permit.tenant().get();
+                self.slow.forward_sent(&mut client.timing, id);
+            }
             if self.outlets.push_forward(forward).is_err() {
                 self.own_events.push(Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });
             }

@@ -18,7 +18,7 @@ const MOST: usize = 4096;
 pub(crate) struct Batch {
     turn: u64,
     last: LogIndex,
-    left_at: Instant,
+    pub(super) left_at: Instant,
     /// How long it took to get durable on a majority.
     pub(crate) majority: Duration,
     /// The member whose acknowledgement completed the majority.

@@ -28,12 +28,12 @@ impl<T> Tokens<T> {
         token
     }
 
-    pub(super) fn get(&self, token: u64) -> Option<&T> {
-        self.places.get(place_of(token)).filter(|(own, _)| *own == token).map(|(_, value)| value)
+    pub(super) fn get_mut(&mut self, token: u64) -> Option<&mut T> {
+        self.places.get_mut(place_of(token)).filter(|(own, _)| *own == token).map(|(_, value)| value)
     }
 
     pub(super) fn remove(&mut self, token: u64) -> Option<T> {
-        self.get(token)?;
+        self.get_mut(token)?;
         Some(self.places.remove(place_of(token)).1)
     }
 
@@ -65,6 +65,6 @@ mod tests {
         assert_eq!(tokens.remove(old), Some("first"));
         let new = tokens.insert("second");
         assert_eq!(place_of(new), place_of(old));
-        assert_eq!((tokens.remove(old), tokens.get(new)), (None, Some(&"second")));
+        assert_eq!((tokens.remove(old), tokens.get_mut(new)), (None, Some(&mut "second")));
     }
 }

@@ -11,9 +11,7 @@ use axum::http::Request;
 use lograft_node::{MemberStatus, Status};
 use lograft_os::process;
 use prometheus::core::Metric as _;
-use tracing::warn;
 
-use crate::actor::Batch;
 use crate::observe::rate_limited_log::RateLimitedLog;
 use crate::observe::traces::{TRACEPARENT, Trace, Traces};
 use crate::proto::METHODS;
@@ -112,7 +110,9 @@ pub(crate) struct Metrics {
     processor_seconds: Counter,
     /// Requests that take longer are logged.
     slow_request: Duration,
-    slow: RateLimitedLog,
+    /// Writes have a rate limit of their own, so that slow probes and reads do not hide them.
+    slow_writes: RateLimitedLog,
+    slow_others: RateLimitedLog,
     traces: Option<Traces>,
 }
 
@@ -214,7 +214,8 @@ impl Metrics {
             requests,
             registry,
             slow_request,
-            slow: RateLimitedLog::default(),
+            slow_writes: RateLimitedLog::default(),
+            slow_others: RateLimitedLog::default(),
             traces: None,
         }
     }
@@ -235,31 +236,13 @@ impl Metrics {
         traces.begin(method(request.uri().path()), parent)
     }
 
-    /// Logs a request that took long, with its stages as far as they are known here.
-    pub(crate) fn tell_if_slow(
-        &self,
-        total: Duration,
-        is_write: bool,
-        answer: Duration,
-        batch: Option<&Batch>,
-    ) {
-        if total < self.slow_request {
-            return;
+    /// Calls `log` if `time` exceeds the slow-request threshold, subject to a rate limit. Its argument is the number of
+    /// slow requests that were not logged since the last call.
+    pub(crate) fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
+        if time >= self.slow_request {
+            let limit = if is_write { &self.slow_writes } else { &self.slow_others };
+            limit.tell(log);
         }
-        let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let majority = batch.map_or(Duration::ZERO, |batch| batch.majority);
-        self.slow.tell(|others| {
-            warn!(
-                others,
-                is_write,
-                total_ms = ms(total),
-                before_ms = ms(total.saturating_sub(majority + answer)),
-                majority_ms = ms(majority),
-                answer_ms = ms(answer),
-                completed_by = batch.map_or("", |batch| &*batch.completed_by),
-                "a request took long"
-            );
-        });
     }
 
     /// Adds a number that is read whenever somebody asks. Each name is used once.
