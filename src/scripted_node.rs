@@ -242,7 +242,7 @@ impl State {
             pending_requests: self.held.len() as u64,
             refused_messages: 0,
             disk_full: false,
-            disk_stuck: false,
+            write_blockers: Vec::new(),
             all_pinned: true,
             feature_level: level::CURRENT,
             configuration_index: LogIndex::new(2),

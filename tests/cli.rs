@@ -518,12 +518,71 @@ fn a_cluster_whose_port_is_in_use_starts_nothing() {
     assert!(!Path::new(&data).exists());
 }
 
+/// The writing end of a pipe whose reader has exited.
+fn closed_pipe() -> Stdio {
+    std::io::pipe().unwrap().1.into()
+}
+
 #[test]
-fn a_reader_of_stdout_that_has_seen_enough_is_no_panic() {
-    let mut child = lograft(&["config"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    drop(child.stdout.take());
-    let output = child.wait_with_output().unwrap();
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(OK), "{said}");
-    assert_eq!(said, "");
+fn closed_output_never_changes_the_exit_code() {
+    let node = Solo::start();
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup.db");
+    let file = backup.to_str().unwrap();
+    assert!(node.run(&["set", "k", "v"]).status.success() && node.run(&["backup", file]).status.success());
+    let mut bytes = std::fs::read(&backup).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(&backup, bytes).unwrap();
+    let (up, down) = (&*node.endpoint, &*nobody());
+    for (arguments, code) in [
+        (&["config"][..], OK),
+        (&["--help"], OK),
+        (&["list", "--endpoints", up], OK),
+        (&["verify", file], ERROR),
+        (&["config", "--election-timeout", "50ms"], BAD_ARGUMENTS),
+        (&["doctor", "--endpoints", down], ERROR),
+        (&["status", "--endpoints", down], BAD_CONNECTION),
+        (&["health", "--endpoints", down], BAD_CONNECTION),
+        (&["get", "--fail", "missing", "-w", "json", "--endpoints", up], NO_SUCH_KEY),
+        (&["watch", "k", "--once", "--command-timeout", "100ms", "--endpoints", up], ERROR),
+    ] {
+        let status = lograft(arguments).stdout(closed_pipe()).stderr(closed_pipe()).status().unwrap();
+        assert_eq!(status.code(), Some(code), "{arguments:?}");
+    }
+}
+
+#[test]
+fn every_path_argument_names_a_dangling_symlink() {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("volume/data", dir.path().join("link")).unwrap();
+    for line in [
+        "serve --data-dir PATH",
+        "serve --config-file PATH",
+        "serve --audit-log PATH",
+        "serve --listen-client-urls https://127.0.0.1:1 --cert-file PATH --key-file PATH",
+        "cluster --data-dir PATH",
+        "doctor --endpoints 127.0.0.1:1 --data-dir PATH",
+        "verify PATH",
+        "log PATH",
+        "backup PATH",
+        "restore PATH",
+        "restore backup.db --data-dir PATH",
+        "cert ca --dir PATH",
+        "token new alice PATH",
+        "set k --value-file PATH",
+        "get k --token-file PATH",
+        "get k --endpoints https://127.0.0.1:1 --cacert PATH",
+    ] {
+        for path in ["link", "link/", "link/below"] {
+            let line = line.replace("PATH", path);
+            let output = lograft(&line.split(' ').collect::<Vec<_>>()).current_dir(&dir).output().unwrap();
+            let text = stdout(&output) + &String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success(), "{line}");
+            assert!(
+                text.contains("link is a symbolic link to volume/data, which does not exist"),
+                "{line}: {text}"
+            );
+        }
+    }
 }

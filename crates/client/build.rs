@@ -32,7 +32,7 @@ const OMITTED_IF_DEFAULT: Fields = &[
     ("WatchResponse", &["net", "restart"]),
     ("TimeToLiveResponse", &["more"]),
     ("LeaseInfo", &["owner", "name", "granted_s"]),
-    ("StatusResponse", &["leader_id", "others"]),
+    ("StatusResponse", &["leader_id", "others", "write_blockers"]),
     ("OtherMember", &["error"]),
     ("PortStatus", &["certificate_expires", "ca_expires"]),
     ("MemberListResponse", &["leader_id"]),

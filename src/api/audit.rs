@@ -98,7 +98,7 @@ impl Api {
         let Some(audit) = &self.audit else { return Ok(()) };
         let Some(change) = change() else { return Ok(()) };
         let noted = audit.begin(budget::from(), &change.by(|| self.acting(None)));
-        noted.map_err(|error| ApiError::not_noted(&error))
+        noted.map_err(|blocker| ApiError::blocked(&blocker))
     }
 
     /// Who acts, for the audit log: the user by these rights, or else by those that this node knows. A certificate names

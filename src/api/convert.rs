@@ -2,7 +2,7 @@
 //!
 //! Only this module knows both. Limits are checked on the way in, so no unchecked request reaches the node.
 
-use lograft_node::{ClientRequest, ClientResponse, Header, MemberStatus, ResponseBody, Status};
+use lograft_node::{ClientRequest, ClientResponse, Header, MemberStatus, ResponseBody, Status, WriteBlocker};
 use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
 
 use super::check::{self, Invalid};
@@ -162,7 +162,9 @@ pub fn status_response(status: Status, version: &str) -> v1::StatusResponse {
         pending_requests: status.pending_requests,
         refused_messages: status.refused_messages,
         disk_full: status.disk_full,
-        disk_stuck: status.disk_stuck,
+        disk_stuck: status.write_blockers.contains(&WriteBlocker::DiskStuck),
+        write_blockers: status.write_blockers.iter().map(write_blocker).collect(),
+        disk_usage: None,
         feature_level: status.feature_level.into(),
         all_pinned: status.all_pinned,
         configuration_index: status.configuration_index.get(),
@@ -173,6 +175,19 @@ pub fn status_response(status: Status, version: &str) -> v1::StatusResponse {
         clock_ms: 0,
         others: Vec::new(),
     }
+}
+
+fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
+    use v1::write_blocker::Reason;
+    let reason = match blocker {
+        WriteBlocker::NoLeader => Reason::NoLeader,
+        WriteBlocker::ShuttingDown => Reason::ShuttingDown,
+        WriteBlocker::DiskFull => Reason::DiskFull,
+        WriteBlocker::QuorumDiskFull { .. } => Reason::QuorumDiskFull,
+        WriteBlocker::DiskStuck => Reason::DiskStuck,
+        WriteBlocker::AuditLog { .. } => Reason::AuditLog,
+    };
+    v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }
 }
 
 /// The response to a Snapshot.

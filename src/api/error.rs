@@ -7,7 +7,7 @@ use lograft_kv::{
     Access, KeyRange, MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal, Right,
     Token,
 };
-use lograft_node::RequestError;
+use lograft_node::{RequestError, WriteBlocker};
 use lograft_storage::database::DatabaseError;
 use lograft_types::{ClusterId, LeaseId, Revision};
 use tonic::metadata::MetadataValue;
@@ -111,13 +111,15 @@ impl ApiError {
         Self::new(Code::PermissionDenied, message, Some(Certainty::NotApplied))
     }
 
-    /// The audit log is required, and does not take a line.
-    pub(super) fn not_noted(error: &std::io::Error) -> Self {
-        let message = format!(
-            "not applied: the audit log of this node cannot be written, and --audit-log-required is given: {error}: ask another \
-             node meanwhile"
-        );
+    /// This node rejects the request before it is proposed or forwarded.
+    pub(super) fn blocked(blocker: &WriteBlocker) -> Self {
+        let message = format!("not applied: {blocker}: ask another node meanwhile");
         Self::new(Code::Unavailable, message, Some(Certainty::NotApplied))
+    }
+
+    /// A health check has failed.
+    pub(super) fn unhealthy(reasons: impl Into<Cow<'static, str>>) -> Self {
+        Self::new(Code::Unavailable, reasons, None)
     }
 
     /// Who wants rights to be checked could not change them any more.

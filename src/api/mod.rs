@@ -23,6 +23,7 @@ pub mod convert;
 mod error;
 mod exposure;
 pub(crate) mod fields;
+mod health;
 pub mod keys;
 pub mod lease;
 mod measure;
@@ -100,6 +101,10 @@ pub struct Api {
     /// What the roles use of their quotas, and these.
     quotas: Arc<OnceLock<[GaugeVec; 2]>>,
     neighbours: Neighbours,
+    /// Why the leader rejected writes when a health check last asked it.
+    leader_blockers: SharedAnswer<Vec<String>>,
+    /// Unsafe settings that were found at startup.
+    startup_warnings: Arc<[String]>,
     version: &'static str,
 }
 
@@ -126,6 +131,8 @@ impl Api {
             audit: None,
             quotas: Arc::default(),
             neighbours: Neighbours::default(),
+            leader_blockers: SharedAnswer::default(),
+            startup_warnings: Arc::default(),
             version,
         }
     }
@@ -154,6 +161,11 @@ impl Api {
     /// The same with a way to the other members.
     pub(crate) fn with_neighbours(self, neighbours: Neighbours) -> Self {
         Self { neighbours, ..self }
+    }
+
+    /// Adds warnings that every status reports.
+    pub(crate) fn with_startup_warnings(self, warnings: Vec<String>) -> Self {
+        Self { startup_warnings: warnings.into(), ..self }
     }
 
     /// The handle to the node.
@@ -350,10 +362,12 @@ impl Api {
 
     /// The same for whoever has shown already that they may know it.
     pub(crate) async fn own_status(&self) -> Result<v1::StatusResponse, ApiError> {
-        let status = convert::status_response(self.handle.status().await?, self.version);
+        let status = convert::status_response(self.status_with_blockers().await?, self.version);
+        let disk_usage = if status.disk_full { self.disk_usage().await } else { None };
         let (ports, mut warnings) = (self.exposure.ports(), self.exposure.warnings());
         warnings.extend(self.auth_bypass_warning());
         warnings.extend(self.handle.feed().guard().and_then(|access| auth::last_token_warning(&access)));
+        warnings.extend_from_slice(&self.startup_warnings);
         let metrics = self.handle.metrics();
         let latency = |stage: Stage| v1::StageLatency {
             stage: stage.as_str().to_owned(),
@@ -362,7 +376,7 @@ impl Api {
         let latencies = Stage::ALL.into_iter().map(latency).collect();
         let clock = today().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock_ms = u64::try_from(clock.as_millis()).unwrap_or(u64::MAX);
-        Ok(v1::StatusResponse { ports, warnings, latencies, clock_ms, ..status })
+        Ok(v1::StatusResponse { ports, warnings, latencies, clock_ms, disk_usage, ..status })
     }
 }
 

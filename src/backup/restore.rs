@@ -125,6 +125,7 @@ pub fn restore(
         peer_url: None,
         reached_at: None,
         restored_from: Some(backup.id()),
+        cluster_token: Some(config.cluster_token().to_owned()),
     })?;
     Ok(RestoreReport {
         meta: directory.meta().expect("it was initialized").clone(),

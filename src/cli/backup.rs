@@ -14,6 +14,7 @@ use crate::backup::verify::{FileFacts, VerifyError, verify as verify_path};
 use crate::client::Chunks;
 use crate::config::ServerConfig;
 
+use lograft_cli::args::check_symlinks;
 use lograft_cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
@@ -70,6 +71,7 @@ pub(super) fn backup(args: &BackupArgs) -> Result<(), Failure> {
         }
         return run(async { to_stdout(client.backup(args.serializable).await?).await }, INTERRUPTED);
     }
+    check_symlinks(&args.file)?;
     // Create our file first: if that fails, the node has not written a database file for nothing.
     let incoming = IncomingBackup::create(&args.file)?;
     let file = run(async { to_file(client.backup(args.serializable).await?, incoming).await }, INTERRUPTED)?;
@@ -117,6 +119,8 @@ async fn to_stdout(mut chunks: Chunks) -> Result<(), Failure> {
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let config = ServerConfig::for_restore(&serve::layers_of(&args.settings.flags)?)?;
     refuse_terminal(&args.file)?;
+    check_symlinks(&args.file)?;
+    check_symlinks(&config.data_dir)?;
     let bar = bar("restore");
     let restored = restore_into(&args.file, &config, |written, total| {
         bar.set_length(total);
@@ -129,6 +133,7 @@ pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 /// Verifies a data directory or a backup.
 pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     refuse_terminal(&args.path)?;
+    check_symlinks(&args.path)?;
     let findings = verify_path(&args.path).map_err(|error| {
         let code = match &error {
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,

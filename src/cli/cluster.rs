@@ -32,6 +32,7 @@ use super::output::{self, quoted};
 use crate::client::TlsFiles;
 use crate::server::systemd;
 use child::{Event, Keeper, Stop};
+use lograft_cli::args::check_symlinks;
 use lograft_cli::command_line::ClusterArgs;
 use plan::Plan;
 
@@ -42,6 +43,8 @@ const RESTART_AFTER: Duration = Duration::from_secs(2);
 pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     let plan = Plan::new(args).map_err(|message| Failure::new(Code::BadArguments, message))?;
     let failure = |message| Failure::new(Code::Error, message);
+    check_symlinks(&args.data_dir)?;
+    plan.nodes.iter().try_for_each(|node| check_symlinks(&node.data_dir))?;
     // An existing directory may be in use by another cluster, so lock it before anything else. A new one cannot be.
     let lock = args.data_dir.exists().then(|| lock(&args.data_dir)).transpose()?;
     plan.try_directories().map_err(failure)?;
@@ -162,7 +165,7 @@ impl Signals {
 
 /// Prints a line of news. The cluster goes on even if nobody reads it.
 fn tell(text: &str) {
-    drop(output::write(format!("{text}\n").as_bytes()));
+    drop(output::print(&format!("{text}\n")));
 }
 
 fn describe(plan: &Plan, event: &Event) -> String {

@@ -14,7 +14,7 @@ use lograft_os::process::raise_descriptor_limit;
 use lograft_storage::{DirectoryError, HostOs};
 use tokio::time::Instant;
 
-use lograft_cli::args::{ClientArgs, Format};
+use lograft_cli::args::{ClientArgs, Format, check_symlinks};
 use lograft_cli::command_line::DoctorArgs;
 use lograft_cli::verbs::{self, connect_to};
 
@@ -24,6 +24,7 @@ use crate::backup::verify::{VerifyError, verify};
 use crate::client::diagnosis::{self, Finding, Grade, Inquiry, SLOW_FLUSH};
 use crate::client::{Answers, HttpUrl};
 use crate::proto::v1;
+use crate::server::in_memory_warning;
 
 /// A node with fewer descriptors turns clients away early.
 const FEW_DESCRIPTORS: u64 = 4096;
@@ -53,7 +54,9 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
     let asked = asked(given, &answers);
     findings.extend(diagnosis::diagnose(&asked));
     let mut picture = String::new();
-    if let Some(dir) = &args.data_dir {
+    if let Some(Err(failure)) = args.data_dir.as_deref().map(check_symlinks) {
+        findings.push(Finding::wrong(failure.message));
+    } else if let Some(dir) = &args.data_dir {
         findings.extend(of_directory(dir, &asked));
         findings.extend(of_host(dir));
         match flushes(dir) {
@@ -166,7 +169,7 @@ fn of_host(dir: &Path) -> Vec<Finding> {
         Ok(free) => Finding::ok(format!("the disk has {} MB left", free / 1_000_000)),
         Err(error) => Finding::wrong(format!("the space on the disk is unknown: {error}")),
     };
-    vec![descriptors, space]
+    [descriptors, space].into_iter().chain(in_memory_warning(dir).map(Finding::warning)).collect()
 }
 
 /// The size of all files of a data directory, and that of its largest database file, which holds the state.

@@ -19,6 +19,7 @@ use crate::actor::snapshot_files;
 
 use super::exit::{Code, Failure, say};
 use super::output;
+use lograft_cli::args::check_symlinks;
 use lograft_cli::command_line::LogArgs;
 
 #[cfg(test)]
@@ -29,6 +30,7 @@ const PIECE_BYTES: usize = 64 << 10;
 
 /// Prints the log of the node whose data directory this is.
 pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
+    check_symlinks(&args.dir)?;
     // Hold the lock until the end, so that no node starts and writes while we read.
     let directory = Directory::open_for_inspection(&args.dir).map_err(refused)?;
     let Some(meta) = directory.meta() else {

@@ -25,6 +25,13 @@ impl Cluster for ClusterService {
         Ok(Response::new(self.0.status(request.into_inner()).await?))
     }
 
+    async fn health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthResponse>, Status> {
+        Ok(Response::new(self.0.health(deadline::of(request.metadata())).await?))
+    }
+
     async fn backup(
         &self,
         request: Request<v1::BackupRequest>,

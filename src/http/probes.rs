@@ -6,8 +6,6 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Response, StatusCode};
-use lograft_node::{ClientRequest, RequestError};
-use lograft_types::{LogIndex, level};
 use serde::Serialize;
 
 use super::query::Query;
@@ -101,7 +99,7 @@ pub(super) async fn readyz(api: Api, parts: &Parts) -> Result<Response<Body>, Ap
     if verbose {
         api.observes()?;
     }
-    let barrier = barrier(&api).await;
+    let barrier = api.ready(Some(READY_WITHIN)).await.map_err(|error| error.to_string());
     let code = if barrier.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let verdict = barrier.clone().err().unwrap_or_else(|| "ok".to_owned());
     if !verbose {
@@ -128,31 +126,14 @@ pub(super) async fn readyz(api: Api, parts: &Parts) -> Result<Response<Body>, Ap
     Ok(respond::text(code, lines))
 }
 
-/// The same in etcd's format, for tools that expect it.
+/// Whether this node is ready and accepts writes, in etcd's format.
 pub(super) async fn health(api: Api, parts: &Parts) -> Result<Response<Body>, ApiError> {
     Query::parse(parts.uri.query(), &[])?;
-    Ok(match barrier(&api).await {
-        Ok(()) => respond::json(StatusCode::OK, &HealthDoc { health: "true", reason: String::new() }),
+    Ok(match api.health(Some(READY_WITHIN)).await {
+        Ok(_) => respond::json(StatusCode::OK, &HealthDoc { health: "true", reason: String::new() }),
         Err(error) => {
-            let document = HealthDoc { health: "false", reason: error };
+            let document = HealthDoc { health: "false", reason: error.to_string() };
             respond::json(StatusCode::SERVICE_UNAVAILABLE, &document)
         }
     })
-}
-
-/// Whether the node serves every kind of request; else why not.
-async fn barrier(api: &Api) -> Result<(), String> {
-    if api.handle().is_leaving() {
-        return Err(RequestError::ShuttingDown.to_string());
-    }
-    let confirmed = api.handle().request(ClientRequest::Barrier, Some(READY_WITHIN)).await;
-    confirmed.map_err(|error| error.to_string())?;
-    let status = api.handle().status().await.map_err(|_| RequestError::ShuttingDown.to_string())?;
-    let understood = status.members.iter().map(|member| member.feature_level).min();
-    let is_new = status.configuration_index == LogIndex::ZERO;
-    // Beside older members, there is no first configuration to wait for.
-    if is_new && understood.is_some_and(|understood| understood >= level::MEMBERSHIP) {
-        return Err("the cluster is new, and takes only plain writes for a moment: try again".to_owned());
-    }
-    Ok(())
 }

@@ -15,11 +15,12 @@ use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
-use lograft_node::ClientRequest;
+use lograft_node::{ClientRequest, WriteBlocker};
 use lograft_types::{MemberChange, Revision};
 use serde::Serialize;
 use tracing::error;
@@ -60,6 +61,8 @@ pub(crate) struct Audit {
     path: PathBuf,
     file: Mutex<LogFile>,
     is_required: bool,
+    /// Whether the last attempt to write a line failed.
+    is_failing: AtomicBool,
     failures: RateLimitedLog,
     /// The refusals of each user. So nobody uses up the lines of others.
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
@@ -135,6 +138,7 @@ impl Audit {
             path: path.to_owned(),
             file,
             is_required,
+            is_failing: AtomicBool::new(false),
             failures: RateLimitedLog::default(),
             refusals: Mutex::default(),
             omitted_told_after: OMITTED_TOLD_AFTER,
@@ -173,8 +177,20 @@ impl Audit {
     ///
     /// # Errors
     /// It could not be noted, and must not be made.
-    pub(crate) fn begin(&self, from: Option<IpAddr>, change: &Act) -> io::Result<()> {
-        if self.is_required { self.write(from, change, None, true) } else { Ok(()) }
+    pub(crate) fn begin(&self, from: Option<IpAddr>, change: &Act) -> Result<(), WriteBlocker> {
+        if self.is_required { self.write(from, change, None, true).map_err(blocker) } else { Ok(()) }
+    }
+
+    /// Whether [`Self::begin`] currently fails.
+    ///
+    /// After a failure, each call tries to append a line. A node that a load balancer has taken out of service receives
+    /// no writes, and would otherwise never notice that the log has recovered.
+    pub(crate) fn write_blocker(&self) -> Option<WriteBlocker> {
+        if !self.is_required || !self.is_failing.load(Ordering::Relaxed) {
+            return None;
+        }
+        let resumed = Act { change: "audit resumed", ..Act::default() };
+        self.append(None, &resumed, None, false).err().map(blocker)
     }
 
     /// Notes that the rights have refused the request that is being served. `change`: what it would have changed.
@@ -237,7 +253,21 @@ impl Audit {
         }
     }
 
+    /// Appends a line. A failure is logged and counted as a missing line.
     fn write(
+        &self,
+        from: Option<IpAddr>,
+        change: &Act,
+        revision: Option<Revision>,
+        begins: bool,
+    ) -> io::Result<()> {
+        self.append(from, change, revision, begins).inspect_err(|error| {
+            let path = self.path.display();
+            self.failures.tell(|others| error!(%path, %error, others, "a line is missing in the audit log"));
+        })
+    }
+
+    fn append(
         &self,
         from: Option<IpAddr>,
         change: &Act,
@@ -250,10 +280,7 @@ impl Audit {
         let mut file = self.file();
         self.follow(&mut file);
         let written = file.write(&line);
-        if let Err(error) = &written {
-            let path = self.path.display();
-            self.failures.tell(|others| error!(%path, %error, others, "a line is missing in the audit log"));
-        }
+        self.is_failing.store(written.is_err(), Ordering::Relaxed);
         written
     }
 
@@ -286,7 +313,8 @@ impl Drop for Audit {
 
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
-        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
+        let file = file.map_err(|error| lograft_client::file::explain(path, error))?;
         let metadata = file.metadata()?;
         Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
     }
@@ -321,6 +349,10 @@ impl LogFile {
         }
         Ok(())
     }
+}
+
+fn blocker(error: io::Error) -> WriteBlocker {
+    WriteBlocker::AuditLog { error: error.to_string() }
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -554,6 +586,19 @@ mod tests {
         std::fs::remove_file(&path).unwrap();
         audit.note(None, &act, None);
         assert_eq!((lines(&path), audit.missing()), (1, 0));
+    }
+
+    #[test]
+    fn a_required_log_blocks_writes_until_it_recovers() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        std::os::unix::fs::symlink("/dev/full", &path).unwrap();
+        let audit = Audit::open(&path, true).unwrap();
+        let rejected = audit.begin(None, &Act::of_backup()).unwrap_err();
+        assert_eq!((audit.write_blocker(), audit.missing()), (Some(rejected), 1));
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!([audit.write_blocker(), audit.write_blocker()], [None, None]);
+        assert_eq!(lines(&path), 1, "only the recovery is recorded");
     }
 
     #[test]

@@ -258,7 +258,8 @@ impl OwnAddress {
             looked_for = looked_for.join(","),
             listens = self.listens,
             "no leader finds this member: it is not reached where the others look for it; let --listen-peer-urls agree with \
-             that, or say where the member is now with --initial-advertise-peer-urls"
+             that, or say where the member is now with --initial-advertise-peer-urls; if all members have moved, list \
+             their current peer URLs in --initial-cluster"
         );
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use lograft_client::file::check_symlinks;
 use lograft_node::StartState;
 use lograft_storage::database::{self, DatabaseFile, database_path};
 use lograft_storage::{
@@ -36,6 +37,7 @@ const PROBATION_S: u64 = 24 * 3600;
 /// # Errors
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
 pub(crate) fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
+    check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
     if is_alone && !config.may_found() && !Directory::is_founded(&config.data_dir) {
         // Checked before anything is created: if the directory was only moved away, nothing may take its place.
@@ -57,12 +59,12 @@ pub(crate) fn open_directory(config: &ServerConfig) -> Result<Directory, StartEr
             let existing = StoredIdentity {
                 identity: meta.identity(),
                 name: &meta.name,
-                restored_from: meta.restored_from,
+                cluster_token: meta.cluster_token.as_deref(),
                 is_first: matches!(meta.standing, Standing::Member | Standing::Restored)
                     && meta.added_index == LogIndex::ZERO,
                 members: &meta.members,
             };
-            for ignored in config.reconcile(&existing)? {
+            if let Some(ignored) = config.reconcile(&existing)? {
                 warn!("{ignored}");
             }
         }
@@ -83,6 +85,7 @@ pub(crate) fn open_directory(config: &ServerConfig) -> Result<Directory, StartEr
                 peer_url: None,
                 reached_at: None,
                 restored_from: None,
+                cluster_token: None,
             };
             directory.initialize(new)?;
         }
@@ -128,7 +131,8 @@ fn founder(
         meta
     } else {
         let NewIdentity { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
-        Meta { cluster_id: cluster, node_id: node, members, ..meta }
+        let cluster_token = Some(config.cluster_token().to_owned());
+        Meta { cluster_id: cluster, node_id: node, members, cluster_token, ..meta }
     };
     let own = FounderInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
     let said =
@@ -249,6 +253,7 @@ fn member_meta(
                 founders,
                 // Whoever added the member has said where it is.
                 peer_url: Some(config.peer_url.to_string()),
+                cluster_token: config.given_cluster_token().map(str::to_owned),
                 ..new
             }
         }
@@ -287,6 +292,17 @@ pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
     }
     let why = newest.refused.first().map_or_else(|| "it is gone".to_owned(), ToString::to_string);
     Err(StartError::BackupLost { path: path.to_owned(), why })
+}
+
+/// A warning if the data directory does not survive a restart of the machine.
+pub(crate) fn in_memory_warning(dir: &Path) -> Option<String> {
+    lograft_os::file_system::is_in_memory(dir).then(|| {
+        format!(
+            "the data directory {} is in memory (tmpfs or ramfs): a reboot loses it, including acknowledged writes; move it \
+             to a disk",
+            dir.display()
+        )
+    })
 }
 
 /// A random number that identifies a new data directory; never 0.

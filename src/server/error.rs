@@ -14,6 +14,9 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
+    /// The path of the data directory contains a symbolic link that cannot be resolved.
+    #[error("cannot use the data directory: {0}")]
+    DanglingSymlink(std::io::Error),
     /// The data directory belongs to another node, cluster or configuration.
     #[error(transparent)]
     Identity(#[from] ConfigError),

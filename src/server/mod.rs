@@ -43,7 +43,9 @@ use crate::tasks::blocking;
 use crate::tls::today;
 
 pub use directory::found_directory;
-pub(crate) use directory::{check_backup, check_standing, new_incarnation, open_directory};
+pub(crate) use directory::{
+    check_backup, check_standing, in_memory_warning, new_incarnation, open_directory,
+};
 pub use error::StartError;
 
 /// How long a stop may take, beyond an election timeout, before the server warns that the disk holds it up. Handing
@@ -114,6 +116,7 @@ impl Server {
         let api = Api::new(handle.clone(), files.clone(), env!("CARGO_PKG_VERSION"))
             .with_exposure(exposure(&config, &tls))
             .with_audit(audit.clone())
+            .with_startup_warnings(startup_warnings(&config))
             .with_neighbours(Neighbours::new(dialer.clone()));
         api.measure();
         let raft = RaftService::new(
@@ -285,6 +288,20 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
             .map_err(|why| StartError::Collector { url: collector.to_string(), why })
     });
     Ok(Arc::new(Metrics::new(config.slow_request).with_traces(traces.transpose()?)))
+}
+
+/// Logs and returns the settings that are unsafe for as long as this process runs.
+fn startup_warnings(config: &ServerConfig) -> Vec<String> {
+    let disables_auth = config.disable_rights.then(|| {
+        "started with --disable-rights: every start with this flag disables authentication in the whole cluster; enable \
+         authentication, then restart this node without the flag"
+            .to_owned()
+    });
+    let warnings: Vec<_> = disables_auth.into_iter().chain(in_memory_warning(&config.data_dir)).collect();
+    for warning in &warnings {
+        warn!("{warning}");
+    }
+    warnings
 }
 
 /// How the node is reached. Logs what an operator should know about that.

@@ -88,8 +88,16 @@ async fn for_http(api: Api, request: Request<axum::body::Body>) -> axum::respons
 }
 
 /// What the port for observers serves: nothing there changes anything, or tells a key.
-const OBSERVED: [&str; 7] =
-    ["/metrics", "/livez", "/readyz", "/health", "/version", "/v1/status", "/lograft.v1.Cluster/Status"];
+const OBSERVED: [&str; 8] = [
+    "/metrics",
+    "/livez",
+    "/readyz",
+    "/health",
+    "/version",
+    "/v1/status",
+    "/lograft.v1.Cluster/Status",
+    "/lograft.v1.Cluster/Health",
+];
 
 /// The port for whoever watches over the node: a part of the client port, which asks for no certificate and no user.
 pub(crate) fn observer_router(api: Api) -> Router {

@@ -400,7 +400,7 @@ pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
 
 fn versions(files: &PortTls) -> Vec<Version> {
     let version = |path: &Path| {
-        // A pipe can be read only once.
+        // A pipe is read only once, so it has no new versions.
         let metadata = std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?;
         Some((metadata.modified().ok()?, metadata.len(), metadata.mode()))
     };

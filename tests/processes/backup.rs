@@ -88,7 +88,7 @@ async fn a_cluster_that_was_deleted_is_restored_with_every_key_and_revision() {
         assert!(now > revision + (1 << 40), "no revision of the lost cluster comes again: {now}");
         assert_ne!(node.status().await.expect("a status").state_hash, hash, "{}", node.name);
         assert!(
-            node.logged("began with other settings").is_empty(),
+            node.logged("overrides the bootstrap flags").is_empty(),
             "the flags of the restore are those of the start"
         );
     }

@@ -84,7 +84,11 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
     let status = cluster.nodes[leader].status().await.expect("a status");
     assert!(status.disk_full);
     let (code, said) = cluster.nodes[leader].doctor();
-    assert!(code == 1 && said.contains("full"), "{code}: {said}");
+    assert!(code == 1 && said.contains("full") && said.contains("delete keys"), "{code}: {said}");
+    for node in &cluster.nodes {
+        let (code, said) = crate::health::health(node);
+        assert!(code == 5 && said.contains("the disk is full"), "{code}: {said}");
+    }
     let term = status.header.expect("a header").term;
     for place in 0..30 {
         // Each read needs a round of heartbeats.

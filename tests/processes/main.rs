@@ -18,6 +18,7 @@ mod disk_full;
 mod founding;
 mod frozen;
 mod hand_over;
+mod health;
 mod kill;
 mod lock;
 mod member_verbs;

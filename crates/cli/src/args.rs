@@ -1,12 +1,14 @@
 //! The arguments that many verbs take.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::builder::OsStringValueParser;
 use clap::{Args, ValueEnum};
-use lograft_client::{HttpUrl, TlsFiles, parse_duration};
+use lograft_client::{HttpUrl, TlsFiles, file, parse_duration};
+
+use super::exit::{Code, Failure};
 
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -15,7 +17,7 @@ Exit codes:
   2    no endpoint accepted a connection
   3    invalid input (a key too long, a file that cannot be read, not a data directory)
   4    `get --fail`: there is no such key
-  5    interrupted; or `status` or `health` found an endpoint that does not respond
+  5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
   6    `serve`: the node was removed from its cluster, or its data directory is an
        older copy; do not start it again
   7    `lock` or `elect`: others were first until --command-timeout was over
@@ -69,7 +71,7 @@ impl ClientArgs {
     pub fn token(&self) -> Result<Option<String>, String> {
         let text = match &self.token_file {
             Some(path) => {
-                let read = std::fs::read_to_string(path);
+                let read = file::read_to_string(path);
                 read.map_err(|error| format!("cannot read {}: {error}", path.display()))?
             }
             None => std::env::var("LOGRAFT_TOKEN").unwrap_or_default(),
@@ -83,6 +85,11 @@ impl ClientArgs {
             |given: &Option<OsString>| given.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
         TlsFiles { cacert: path(&self.cacert), cert: path(&self.own_cert), key: path(&self.own_key) }
     }
+}
+
+/// Rejects a path argument that is, or lies below, a dangling symbolic link.
+pub fn check_symlinks(path: &Path) -> Result<(), Failure> {
+    file::check_symlinks(path).map_err(|error| Failure::new(Code::InvalidInput, error.to_string()))
 }
 
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(5);

@@ -9,7 +9,8 @@ use std::time::Duration;
 use clap::{Args, Subcommand, value_parser};
 
 use super::args::ClientArgs;
-use super::exit::{Code, Failure};
+use super::args::check_symlinks;
+use super::exit::{Code, Failure, say};
 use super::output;
 use super::render;
 use super::verbs::{INTERRUPTED_WRITE, client, run};
@@ -274,8 +275,15 @@ pub fn token(args: &TokenArgs) -> Result<(), Failure> {
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
                 add_token(client, token)?;
-                return output::print(&format!("{secret}\n"));
+                output::print(&format!("{secret}\n"))?;
+                if output::is_closed() {
+                    say(
+                        "stdout is closed, so the new token is lost: find it with `lograft token list`, and revoke it",
+                    );
+                }
+                return Ok(());
             };
+            check_symlinks(path)?;
             let unwritable = |error| {
                 Failure::new(
                     Code::InvalidInput,

@@ -102,6 +102,11 @@ struct Validity {
 
 /// Makes keys and certificates, and prints where they are.
 pub fn run(args: &CertArgs) -> Result<(), Failure> {
+    let (CertVerb::Ca { place, .. }
+    | CertVerb::Node { place, .. }
+    | CertVerb::All { place, .. }
+    | CertVerb::Client { place, .. }) = &args.verb;
+    super::args::check_symlinks(&place.dir)?;
     // Once there are folders, the certificates belong there.
     if let CertVerb::All { nodes, folders, hosts, place } = &args.verb
         && (*folders || Folders::find(&place.dir).is_some())

@@ -195,7 +195,7 @@ pub enum Verb {
     /// Show the status of every endpoint
     #[command(after_help = EXIT_CODES)]
     Status(StatusArgs),
-    /// Show whether every endpoint can serve linearizable reads
+    /// Show whether every endpoint serves linearizable reads and accepts writes
     #[command(after_help = EXIT_CODES)]
     Health(StatusArgs),
     /// Show the members, their latencies and what happens, live in the terminal

@@ -374,6 +374,9 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
                             incomplete = true;
                             break;
                         }
+                        if output::is_closed() {
+                            return Ok(());
+                        }
                         start_after = last;
                     }
                     _ => break,

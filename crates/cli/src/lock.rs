@@ -401,6 +401,10 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     told = Some(leader.kv.clone());
                     print_leader(args.client.write_out, leader)?;
                 }
+                // With a timeout, the exit code reports whether there is a leader by then.
+                if patience.is_none() && output::is_closed() {
+                    return Ok(());
+                }
             }
         },
         "",

@@ -3,7 +3,9 @@
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use lograft_client::file::explain;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
@@ -11,20 +13,32 @@ use super::args::Format;
 
 use super::exit::{Code, Failure};
 
-/// Writes to stdout. A reader that has seen enough (`lograft list | head`) is not a failure.
+/// Set once a write has found that stdout has no reader.
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Writes text to stdout, like [`print_bytes`].
 pub fn print(text: &str) -> Result<(), Failure> {
     print_bytes(text.as_bytes())
 }
 
-/// The same for bytes.
+/// Writes to stdout. If the reader has exited (`lograft list | head`), the output is discarded and the command continues,
+/// so that its exit code is the same as with a reader.
 pub fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
-    match write(bytes) {
-        PrintResult::All => Ok(()),
-        PrintResult::NobodyReads => std::process::exit(0),
-        PrintResult::Failed(error) => {
-            Err(Failure::new(Code::Error, format!("cannot write to stdout: {error}")))
+    let mut stdout = std::io::stdout().lock();
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
+        Ok(()) => Ok(()),
+        Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+            IS_CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
         }
+        Err(error) => Err(Failure::new(Code::Error, format!("cannot write to stdout: {error}"))),
     }
+}
+
+/// Whether output has been discarded because stdout has no reader. A command whose only remaining work is to print
+/// should stop.
+pub fn is_closed() -> bool {
+    IS_CLOSED.load(Ordering::Relaxed)
 }
 
 /// Writes bytes to a file, or to stdout if it is "-": exactly these.
@@ -33,7 +47,7 @@ pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
         return print_bytes(bytes);
     }
     let cannot = |error| Failure::new(Code::Error, format!("cannot write {}: {error}", file.display()));
-    std::fs::write(file, bytes).map_err(cannot)
+    std::fs::write(file, bytes).map_err(|error| cannot(explain(file, error)))
 }
 
 /// Writes keys and values to stdout: unchanged, except that control characters are escaped on a terminal.
@@ -73,26 +87,6 @@ pub fn quoted(word: &str) -> String {
         return word.to_owned();
     }
     format!("'{}'", word.replace('\'', r"'\''"))
-}
-
-/// The result of writing to stdout.
-pub enum PrintResult {
-    /// It is written.
-    All,
-    /// The reader is gone.
-    NobodyReads,
-    /// It could not be written.
-    Failed(std::io::Error),
-}
-
-/// Writes to stdout and returns the result.
-pub fn write(bytes: &[u8]) -> PrintResult {
-    let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Ok(()) => PrintResult::All,
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => PrintResult::NobodyReads,
-        Err(error) => PrintResult::Failed(error),
-    }
 }
 
 /// Waits until nobody reads stdout any more; for ever, if it is a file.

@@ -369,14 +369,15 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
 }
 
 /// Whether each endpoint served a read.
-pub fn health(format: Format, answers: &[(String, Result<v1::GetResponse, Error>)]) -> String {
-    let words = |answer: &Result<v1::GetResponse, Error>| match answer {
+pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Error>)]) -> String {
+    let words = |answer: &Result<v1::HealthResponse, Error>| match answer {
         Ok(_) => ("healthy", String::new()),
         Err(error) => ("unhealthy", error.to_string()),
     };
     match format {
         Format::Simple => {
-            let line = |(endpoint, answer): &(String, Result<v1::GetResponse, Error>)| match words(answer) {
+            let line = |(endpoint, answer): &(String, Result<v1::HealthResponse, Error>)| match words(answer)
+            {
                 (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
                 (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
             };

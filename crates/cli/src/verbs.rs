@@ -11,6 +11,7 @@ use lograft_types::LARGEST_VALUE_BYTES;
 
 use lograft_client::HttpUrl;
 use lograft_client::diagnosis::{Grade, Inquiry, diagnose};
+use lograft_client::file::explain;
 use lograft_client::v1;
 use lograft_client::{Answers, Client, Error, Options};
 
@@ -64,7 +65,7 @@ pub fn status(args: &StatusArgs) -> Result<(), Failure> {
     of_one_cluster(&answers, header).map_err(|failure| Failure::new(failure.code, ""))
 }
 
-/// Shows whether every endpoint serves linearizable reads.
+/// Shows whether every endpoint serves linearizable reads and accepts writes.
 pub fn health(args: &StatusArgs) -> Result<(), Failure> {
     let answers = of_each(args, async |client| client.healths().await)?;
     output::print(&render::health(args.client.write_out, &answers))?;
@@ -196,7 +197,7 @@ pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let invalid = |why: String| Failure::new(Code::InvalidInput, why);
     let unreadable = |error: std::io::Error| invalid(format!("cannot read {name}: {error}"));
     let reader: Box<dyn Read> = match file {
-        Some(file) => Box::new(File::open(file).map_err(unreadable)?),
+        Some(file) => Box::new(File::open(file).map_err(|error| unreadable(explain(file, error)))?),
         None => Box::new(std::io::stdin().lock()),
     };
     let mut bytes = Vec::new();

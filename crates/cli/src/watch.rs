@@ -88,6 +88,8 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
         async {
             let mut watch = client.watch(request);
             let (mut has_begun, mut is_difference) = (false, false);
+            // With --once, the exit code reports whether a change happened.
+            let only_prints = args.command.is_empty() && !args.once;
             let mut reader_gone = pin!(output::reader_gone());
             let patience = args.client.command_timeout.filter(|_| args.once);
             let mut over = pin!(over(patience));
@@ -95,7 +97,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
                 let next = tokio::select! {
                     next = watch.next() => next,
                     // `lograft watch | head -1` ends with its reader, not with the next change.
-                    () = &mut reader_gone, if args.command.is_empty() => return Ok(()),
+                    () = &mut reader_gone, if only_prints => return Ok(()),
                     () = &mut over => {
                         let why = format!("no change was heard of within {:?}", patience.unwrap_or_default());
                         return Err(Failure::new(Code::Error, why));
@@ -118,7 +120,7 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
                     && response.complete_revision > 0
                     && (args.initial || !response.events.is_empty());
                 tell(args, response).await?;
-                if is_done {
+                if is_done || only_prints && output::is_closed() {
                     return Ok(());
                 }
             }

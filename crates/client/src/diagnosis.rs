@@ -9,6 +9,7 @@
 //! Caveat: an election takes a moment, and looks like a fault meanwhile. See [`is_settled`].
 
 mod cluster;
+mod write_blockers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,7 @@ pub const NO_LEADER: &str = "A member knows no leader";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
 pub const LOG_DAMAGED: &str = "A log is damaged";
 pub const DISK_FULL: &str = "A disk is full";
+pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const DISK_SLOW: &str = "A disk is slow";
 pub const CERTIFICATE_EXPIRED: &str = "A certificate has expired";
 

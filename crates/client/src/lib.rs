@@ -41,6 +41,8 @@ mod duration;
 mod endpoint;
 mod error;
 #[doc(hidden)]
+pub mod file;
+#[doc(hidden)]
 pub mod json;
 mod known_cluster;
 mod lease;
@@ -146,8 +148,7 @@ impl Default for Options {
     }
 }
 
-/// The methods that are called in two ways.
-const GET: &str = "/lograft.v1.Kv/Get";
+/// The method that is called in two ways.
 const STATUS: &str = "/lograft.v1.Cluster/Status";
 
 /// What each endpoint responded, by its address as given.
@@ -225,7 +226,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn get(&self, get: v1::GetRequest) -> Result<v1::GetResponse, Error> {
-        self.read(GET, &get).await
+        self.read("/lograft.v1.Kv/Get", &get).await
     }
 
     /// Lists keys in order.
@@ -322,18 +323,9 @@ impl Client {
         self.each(STATUS, &v1::StatusRequest { others: true }).await
     }
 
-    /// Whether each endpoint serves a linearizable read; all are asked concurrently.
-    pub async fn healths(&self) -> Answers<v1::GetResponse> {
-        // Any key will do, whether it exists or not.
-        let read = v1::GetRequest { key: "health".to_owned(), ..Default::default() };
-        let mut answers = self.each(GET, &read).await;
-        for (_, answer) in &mut answers {
-            // The node has read the key before it refused to tell.
-            if let Err(Error::Denied(_)) = answer {
-                *answer = Ok(v1::GetResponse::default());
-            }
-        }
-        answers
+    /// Whether each endpoint serves linearizable reads and accepts writes; all are asked concurrently.
+    pub async fn healths(&self) -> Answers<v1::HealthResponse> {
+        self.each("/lograft.v1.Cluster/Health", &v1::HealthRequest {}).await
     }
 
     /// Asks each endpoint, all concurrently.

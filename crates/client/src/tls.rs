@@ -27,7 +27,7 @@ pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstrai
                               cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
 
 /// The files for endpoints with `https://`, all in PEM. Each new connection reads them again, so they can be replaced at any
-/// time.
+/// time. A pipe is read only once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The certificates of the authorities that the client trusts. Needed for `https://`.
@@ -97,8 +97,7 @@ pub fn provider() -> Arc<CryptoProvider> {
 /// # Errors
 /// A sentence that names the file.
 pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    match read {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
         Ok(certificates) if certificates.is_empty() => {
             Err(format!("{}: there is no certificate in it: it has to be in PEM", path.display()))
         }
@@ -114,9 +113,8 @@ pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 ///
 /// # Errors
 /// A sentence that names the file, and nothing that is in it.
-#[expect(clippy::disallowed_methods, reason = "a key file is not part of a data directory")]
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let pem = std::fs::read(path).map_err(|error| unreadable(path, &error))?;
+    let pem = read(path)?;
     check_unencrypted(path, &pem)?;
     PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
         pem::Error::NoItemsFound => unreadable(path, &"there is no private key in it: it has to be in PEM"),
@@ -167,6 +165,10 @@ pub fn misfit(cert: &Path, key: &Path, error: &Error) -> String {
         }
         error => format!("{} and {} cannot be used: {}", cert.display(), key.display(), explain(error)),
     }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    crate::file::read(path).map_err(|error| unreadable(path, &error))
 }
 
 fn unreadable(path: &Path, error: &impl fmt::Display) -> String {

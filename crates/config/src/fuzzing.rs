@@ -142,11 +142,11 @@ fn keeps_its_promises(config: &ServerConfig) {
             let existing = StoredIdentity {
                 identity: founded.identity,
                 name: &config.name,
-                restored_from: None,
+                cluster_token: Some(config.cluster_token()),
                 is_first: true,
                 members: &founded.members,
             };
-            config.reconcile(&existing).expect("a node is the node that it founded");
+            assert_eq!(config.reconcile(&existing).expect("the directory is its own"), None);
         }
         Err(error) => one_line(&error),
     }

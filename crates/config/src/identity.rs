@@ -8,11 +8,10 @@
 
 use twox_hash::XxHash3_64;
 
-use lograft_client::HttpUrl;
 use lograft_storage::database::SnapshotId;
 use lograft_types::{ClusterId, Identity, Member, NodeId};
 
-use super::cluster::{ADVERTISE_PEER, InitialCluster};
+use super::cluster::InitialCluster;
 use super::error::ConfigError;
 use super::server::ServerConfig;
 
@@ -32,8 +31,8 @@ pub struct StoredIdentity<'a> {
     pub identity: Identity,
     /// The node's name.
     pub name: &'a str,
-    /// The backup with which the cluster began.
-    pub restored_from: Option<SnapshotId>,
+    /// The cluster token with which the node became a member, if it had one.
+    pub cluster_token: Option<&'a str>,
     /// The node is one of the first members.
     pub is_first: bool,
     /// The first members, where they were then.
@@ -99,13 +98,22 @@ impl ServerConfig {
         Ok(NewIdentity { identity: Identity { cluster, node: node_id(cluster, &self.name) }, members })
     }
 
-    /// Compares the configuration with what the data directory says about itself. Returns warnings about `initial-*`
-    /// settings that contradict the first start. They are not errors, because a unit file or a compose file may set
-    /// them at every start, and because members may have moved since.
+    /// The cluster token, which is part of the id of a cluster that this node bootstraps.
+    pub fn cluster_token(&self) -> &str {
+        &self.token
+    }
+
+    /// The cluster token, unless it is only the default.
+    pub fn given_cluster_token(&self) -> Option<&str> {
+        self.initial_given.contains(&"initial-cluster-token").then_some(&self.token)
+    }
+
+    /// Compares the configuration with the data directory. Returns one warning that names every bootstrap flag which the
+    /// directory overrides. That is not an error, because a unit file may set these flags at every start.
     ///
     /// # Errors
     /// If the directory belongs to another node.
-    pub fn reconcile(&self, existing: &StoredIdentity<'_>) -> Result<Vec<String>, ConfigError> {
+    pub fn reconcile(&self, existing: &StoredIdentity<'_>) -> Result<Option<String>, ConfigError> {
         let dir = self.data_dir.display();
         let Identity { cluster, node } = existing.identity;
         if existing.name != self.name {
@@ -114,41 +122,47 @@ impl ServerConfig {
                 existing.name, self.name
             )));
         }
-        if !existing.is_first {
-            // The node has joined a running cluster: the initial members only told it whom to ask.
-            return Ok(Vec::new());
-        }
-        if node != node_id(cluster, &self.name) {
+        if existing.is_first && node != node_id(cluster, &self.name) {
             return Err(ConfigError::OtherDirectory(format!(
                 "{dir} says that it is node {node}, but {} of cluster {cluster} is {}: give another --data-dir",
                 self.name,
                 node_id(cluster, &self.name)
             )));
         }
-        let is_alone = self.initial_cluster.is_some() && self.others().is_empty();
-        // A member that starts at another address moves there.
-        let ignored = self.initial_given.iter().filter(|name| **name != ADVERTISE_PEER);
-        let flags: Vec<String> = ignored.map(|name| format!("--{name}")).collect();
-        // The id of a cluster that began with one node says nothing about the settings.
-        if flags.is_empty() || is_alone || self.agreed_id(existing.restored_from) == Some(cluster) {
-            return Ok(Vec::new());
-        }
-        let at_first = |(name, url): (&String, &HttpUrl)| {
-            let member = existing.members.iter().find(|member| member.name == *name);
-            let known = member.and_then(|member| HttpUrl::parse(member.peer_urls.first()?).ok());
-            (name.clone(), known.unwrap_or_else(|| url.clone()))
-        };
-        let at_first = self.initial_cluster.iter().flatten().map(at_first).collect();
-        if self.cluster_id(&at_first, existing.restored_from) == cluster {
-            // The members have moved since.
-            return Ok(Vec::new());
-        }
-        Ok(vec![format!(
-            "{dir} is node {} of cluster {cluster} already, which began with other settings: {} cannot change that, and only \
-             tell where the members are now",
-            self.name,
-            flags.join(", ")
-        )])
+        let overridden: Vec<_> =
+            self.token_mismatch(existing).into_iter().chain(self.members_mismatch(existing)).collect();
+        Ok((!overridden.is_empty()).then(|| {
+            format!(
+                "{dir} already belongs to cluster {cluster} and overrides the bootstrap flags: {}",
+                overridden.join("; ")
+            )
+        }))
+    }
+
+    fn token_mismatch(&self, existing: &StoredIdentity<'_>) -> Option<String> {
+        // Together with a list of members, even the default token describes a cluster.
+        let is_stated = self.given_cluster_token().is_some() || self.initial_cluster.is_some();
+        let stored = existing.cluster_token.filter(|stored| is_stated && *stored != self.token)?;
+        Some(format!(
+            "--initial-cluster-token is {:?}, but the node was first started with {stored:?}",
+            self.token
+        ))
+    }
+
+    /// Compares only names, because the URLs in the list are still used to find members that have moved. For a node that
+    /// has joined, the list only said whom to ask.
+    fn members_mismatch(&self, existing: &StoredIdentity<'_>) -> Option<String> {
+        let listed: Vec<_> = self.initial_cluster.as_ref()?.keys().map(String::as_str).collect();
+        let mut stored: Vec<_> = existing.members.iter().map(|member| member.name.as_str()).collect();
+        stored.sort_unstable();
+        (existing.is_first && listed != stored).then(|| {
+            format!(
+                "--initial-cluster lists {}, but the cluster was bootstrapped with {}, and only `lograft member` changes its \
+                 members",
+                listed.join(", "),
+                stored.join(", ")
+            )
+        })
     }
 
     /// The id of the cluster of these first members, which begins with this backup or empty.

@@ -73,7 +73,7 @@ impl Layers {
         };
         let file = match path.map(PathBuf::from) {
             None => None,
-            Some(path) => match std::fs::read_to_string(&path) {
+            Some(path) => match lograft_client::file::read_to_string(&path) {
                 Ok(text) => Some((path, text)),
                 Err(source) => return Err(ConfigError::Unreadable { path, source }),
             },

@@ -429,9 +429,6 @@ fn two_lives_of_a_cluster_that_began_with_one_node_have_different_ids() {
         let alone = config(flags).unwrap();
         let [one, other] = [1, 2].map(|random| alone.found(random).unwrap().identity);
         assert_ne!(one.cluster, other.cluster);
-        let existing =
-            StoredIdentity { identity: one, name: "n1", restored_from: None, is_first: true, members: &[] };
-        assert!(alone.reconcile(&existing).unwrap().is_empty(), "the same command starts it again");
     }
 }
 
@@ -453,57 +450,77 @@ fn a_new_directory_asks_the_others_and_may_found_unless_the_cluster_exists() {
     assert!(config(&[]).unwrap().others().is_empty());
 }
 
+/// What the data directory of n1 holds after it has bootstrapped with this configuration.
+fn stored<'a>(config: &'a ServerConfig, new: &'a NewIdentity) -> StoredIdentity<'a> {
+    let cluster_token = Some(config.cluster_token());
+    StoredIdentity {
+        identity: new.identity,
+        name: "n1",
+        cluster_token,
+        is_first: true,
+        members: &new.members,
+    }
+}
+
 #[test]
-fn what_is_ignored_because_the_directory_has_an_identity_is_said() {
-    let identity = three("n1").found(1).unwrap().identity;
-    let existing = StoredIdentity { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
-    let token = config(&[("name", "n1"), ("initial-cluster-token", "other")]).unwrap();
-    let said = token.reconcile(&existing).unwrap();
-    assert_eq!(said.len(), 1);
-    assert_says(&said[0], &["began with other settings", "--initial-cluster-token cannot change that"]);
-    // Settings that agree with the directory cause no warning, even if they are given at every start.
-    assert!(three("n1").reconcile(&existing).unwrap().is_empty());
-    // A node that is given only its name keeps its identity.
-    assert!(config(&[("name", "n1")]).unwrap().reconcile(&existing).unwrap().is_empty());
-    // The members may have moved since.
-    let members = three("n1").found(1).unwrap().members;
-    let elsewhere = config(&[("name", "n1"), ("initial-cluster", &THREE.replace(":2380", ":9"))]).unwrap();
-    assert!(elsewhere.reconcile(&StoredIdentity { members: &members, ..existing }).unwrap().is_empty());
-    let state = config(&[("name", "n1"), ("initial-cluster-state", "existing")]).unwrap();
-    assert_eq!(state.reconcile(&existing).unwrap().len(), 1);
-    // A new address is not ignored: the member moves there.
+fn bootstrap_flags_that_the_directory_overrides_are_named_in_one_warning() {
+    const TOKEN: &str = "initial-cluster-token";
+    const LIST: &str = "initial-cluster";
+    let (alone, moved) = ("n1=http://10.0.0.1:2380", THREE.replace(":2380", ":9"));
+    type Flags<'a> = &'a [(&'a str, &'a str)];
+    let cases: [(Flags<'_>, Flags<'_>, &[&str]); 12] = [
+        (&[(TOKEN, "a")], &[(TOKEN, "a")], &[]),
+        (&[(LIST, THREE), (TOKEN, "a")], &[], &[]),
+        (&[(LIST, THREE)], &[(LIST, &moved)], &[]),
+        (&[(LIST, THREE)], &[("initial-cluster-state", "existing")], &[]),
+        (&[(LIST, THREE)], &[("initial-advertise-peer-urls", "http://10.0.0.9:1")], &[]),
+        (&[], &[(LIST, alone)], &[]),
+        (&[], &[(TOKEN, "b")], &[TOKEN]),
+        (&[(LIST, alone), (TOKEN, "a")], &[(LIST, alone), (TOKEN, "b")], &[TOKEN]),
+        (&[(LIST, THREE), (TOKEN, "a")], &[(LIST, THREE)], &[TOKEN]),
+        (&[], &[(LIST, THREE)], &[LIST]),
+        (&[(LIST, THREE)], &[(LIST, alone)], &[LIST]),
+        (&[], &[(LIST, THREE), (TOKEN, "b")], &[TOKEN, LIST]),
+    ];
+    for (first, later, expected) in cases {
+        let [bootstrap, restart] =
+            [first, later].map(|flags| config(&[&[("name", "n1")], flags].concat()).unwrap());
+        let new = bootstrap.found(1).unwrap();
+        let warning = restart.reconcile(&stored(&bootstrap, &new)).unwrap().unwrap_or_default();
+        let named: Vec<_> = warning.split(' ').filter_map(|word| word.strip_prefix("--")).collect();
+        assert_eq!(named, expected, "{first:?}, then {later:?}: {warning}");
+    }
+}
+
+#[test]
+fn a_node_that_has_joined_is_warned_only_of_a_changed_token() {
+    let alone = config(&[("name", "n1")]).unwrap();
+    let new = alone.found(1).unwrap();
+    let joined = StoredIdentity { is_first: false, cluster_token: None, ..stored(&alone, &new) };
+    assert_eq!(three("n1").reconcile(&joined).unwrap(), None);
+    let warning = three("n1").reconcile(&StoredIdentity { cluster_token: Some("a"), ..joined }).unwrap();
+    assert_says(&warning.unwrap(), &["--initial-cluster-token", "\"a\""]);
+}
+
+#[test]
+fn only_the_advertise_flag_counts_as_a_given_peer_url() {
     let moved = config(&[("name", "n1"), ("initial-advertise-peer-urls", "http://10.0.0.9:1")]).unwrap();
-    assert!(moved.reconcile(&existing).unwrap().is_empty());
     assert_eq!(moved.given_peer_url().map(ToString::to_string).as_deref(), Some("http://10.0.0.9:1"));
     assert_eq!(three("n1").given_peer_url(), None);
-    // A node that has joined may keep the settings that told it whom to ask.
-    let joined = StoredIdentity { is_first: false, ..existing };
-    assert!(token.reconcile(&joined).unwrap().is_empty() && state.reconcile(&joined).unwrap().is_empty());
 }
 
 #[test]
 fn pitfall_35_a_directory_of_another_node_is_refused_and_another_cluster_is_said() {
-    let identity = three("n1").found(1).unwrap().identity;
-    let existing = StoredIdentity { identity, name: "n1", restored_from: None, is_first: true, members: &[] };
+    let first = three("n1");
+    let new = first.found(1).unwrap();
+    let existing = stored(&first, &new);
     let line = three("n2").reconcile(&existing).unwrap_err().to_string();
     assert_says(&line, &["belongs to node n1", "--data-dir"]);
     let other = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-token", "other")];
-    let said = config(&other).unwrap().reconcile(&existing).unwrap();
-    assert_says(
-        &said[0],
-        &["began with other settings", "--initial-cluster, --initial-cluster-token cannot change that"],
-    );
-    let alien = Identity { node: NodeId::new(7), ..identity };
-    let line = three("n1")
-        .reconcile(&StoredIdentity {
-            identity: alien,
-            name: "n1",
-            restored_from: None,
-            is_first: true,
-            members: &[],
-        })
-        .unwrap_err()
-        .to_string();
+    let warning = config(&other).unwrap().reconcile(&existing).unwrap().unwrap();
+    assert_says(&warning, &["overrides the bootstrap flags", "--initial-cluster-token is \"other\""]);
+    let identity = Identity { node: NodeId::new(7), ..new.identity };
+    let line = first.reconcile(&StoredIdentity { identity, ..existing }).unwrap_err().to_string();
     assert_says(&line, &["node 7,", "--data-dir"]);
 }
 

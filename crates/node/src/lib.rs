@@ -65,6 +65,7 @@ mod request;
 mod snapshots;
 mod stale_directory;
 mod status;
+mod write_blocker;
 
 pub use applier::{AppliedEntry, Load, LongEntry};
 pub use config::{NodeConfig, StartState};
@@ -91,3 +92,4 @@ pub use request::{
 };
 pub use snapshots::{KEPT_FILES, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;
+pub use write_blocker::WriteBlocker;

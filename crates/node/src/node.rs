@@ -381,7 +381,7 @@ impl Node {
             pending_requests: self.pending.len() as u64,
             refused_messages: self.peers.refused_messages(),
             disk_full: self.credit.disk_full(),
-            disk_stuck: self.raft.is_stuck(),
+            write_blockers: self.write_blockers(),
             all_pinned: committed.members.iter().all(is_pinned),
             feature_level: committed.feature_level,
             configuration_index: committed.index,

@@ -10,6 +10,8 @@ use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, Node
 
 use crate::database_file::SnapshotInfo;
 
+use crate::write_blocker::WriteBlocker;
+
 /// Identifies a request from a client of this node. The caller chooses it and never uses it twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClientToken(pub u64);
@@ -319,8 +321,8 @@ pub struct Status {
     pub refused_messages: u64,
     /// Writes are refused because the disk is full.
     pub disk_full: bool,
-    /// A flush has taken longer than an election timeout, and has not ended.
-    pub disk_stuck: bool,
+    /// Why the node rejects writes or cannot store them; empty if it is healthy.
+    pub write_blockers: Vec<WriteBlocker>,
     /// The committed configuration pins the data directory of every member.
     pub all_pinned: bool,
     /// The feature level that the cluster uses. It rises to the lowest of the members' levels soon after they have announced

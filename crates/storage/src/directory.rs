@@ -84,6 +84,9 @@ pub struct Meta {
     /// The backup with which the cluster began; `None` if it began empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<SnapshotId>,
+    /// The `--initial-cluster-token` with which the node became a member; `None` if it joined without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_token: Option<String>,
 }
 
 /// What a node is in its cluster.

@@ -92,14 +92,13 @@ fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
     let existing = StoredIdentity {
         identity: restored.identity(),
         name: "n1",
-        restored_from: restored.restored_from,
+        cluster_token: restored.cluster_token.as_deref(),
         is_first: true,
         members: &restored.members,
     };
-    assert!(bench.config("n1").reconcile(&existing).unwrap().is_empty());
-    // A directory that was founded empty is not of the restored cluster.
-    let said = bench.config("n1").reconcile(&StoredIdentity { restored_from: None, ..existing }).unwrap();
-    assert_eq!(said.len(), 1, "the node was told something else");
+    assert_eq!(bench.config("n1").reconcile(&existing).unwrap(), None);
+    let other = bench.config_with("n1", &[("initial-cluster-token", "other")]);
+    assert!(other.reconcile(&existing).unwrap().is_some());
 }
 
 #[test]

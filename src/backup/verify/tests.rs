@@ -39,6 +39,7 @@ impl Stopped {
             peer_url: None,
             reached_at: None,
             restored_from: None,
+            cluster_token: None,
         };
         directory.initialize(meta.clone()).unwrap();
         let file = database_file(dir.path(), KEYS, 10);

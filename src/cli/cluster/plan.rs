@@ -333,6 +333,7 @@ mod tests {
             peer_url: None,
             reached_at: None,
             restored_from: None,
+            cluster_token: None,
         };
         Directory::open(&three.nodes[1].data_dir).unwrap().initialize(meta).unwrap();
         assert_eq!(three.try_directories(), Ok(()));

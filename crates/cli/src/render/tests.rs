@@ -164,7 +164,7 @@ fn a_status_tells_of_a_member_that_has_lost_data() {
 #[test]
 fn a_health_names_each_endpoint_and_what_is_wrong() {
     let down = Err(Error::BadConnection("b:2: Connection refused".to_owned()));
-    let answers = [("a:1".to_owned(), Ok(v1::GetResponse::default())), ("b:2".to_owned(), down)];
+    let answers = [("a:1".to_owned(), Ok(v1::HealthResponse::default())), ("b:2".to_owned(), down)];
     let expected = "a:1, healthy\nb:2, unhealthy: cannot connect: b:2: Connection refused\n";
     assert_eq!(health(Format::Simple, &answers), expected);
     let document = parse(health(Format::Json, &answers));

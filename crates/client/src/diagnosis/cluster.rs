@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{
-    CERTIFICATE_EXPIRED, DISK_FULL, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH,
-    see,
+    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
 };
 use crate::tls::EXPIRED;
 use crate::{Error, HttpUrl, v1};
@@ -15,6 +14,9 @@ const FAR_BEHIND: u64 = 10_000;
 
 /// Clocks that differ by more are reported. A node asks the others at the same time, and waits less than a second.
 const FAR_APART: Duration = Duration::from_secs(2);
+
+/// Advice for members that run but cannot reach each other. Without a leader, `lograft member update` does not work.
+const ADDRESSES_CHANGED: &str = "if their addresses have changed, restart each member with the current peer URLs of all in --initial-cluster";
 
 /// The nodes of one cluster.
 #[derive(Default)]
@@ -180,7 +182,8 @@ impl<'a> Cluster<'a> {
                      for good, `lograft backup --serializable FILE` takes what is left"
                 ),
             };
-            return Finding::wrong(text + &see(NO_MAJORITY));
+            let moved = if is_alone { format!("; {ADDRESSES_CHANGED}") } else { String::new() };
+            return Finding::wrong(text + &moved + &see(NO_MAJORITY));
         }
         if let Some((leader, term)) = leader {
             return Finding::ok(format!("{} leads {count} voters in term {term}", self.name(leader)));
@@ -200,7 +203,7 @@ impl<'a> Cluster<'a> {
         };
         Finding::wrong(format!(
             "there is no leader, although {running} of {count} voters run: they must reach each other at their peer ports; \
-             their logs say more{}",
+             {ADDRESSES_CHANGED}; their logs say more{}",
             in_brackets(&voters.running.iter().flat_map(of_one).collect::<Vec<_>>())
         ))
     }
@@ -333,21 +336,7 @@ impl<'a> Cluster<'a> {
 
     /// What a node says about its own disk and settings.
     fn of_machine(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
-        let mut findings = Vec::new();
-        if status.disk_full {
-            findings.push(Finding::wrong(format!(
-                "the disk of {name} is full, or its data directory cannot be written: make room on the disk, but not in \
-                 the directory, or put the directory back; writes go on by themselves{}",
-                see(DISK_FULL)
-            )));
-        }
-        if status.disk_stuck {
-            findings.push(Finding::wrong(format!(
-                "the disk of {name} does not finish a flush, so {name} helps to commit nothing: look at that disk and at its \
-                 file system; writes go on by themselves{}",
-                see(DISK_SLOW)
-            )));
-        }
+        let mut findings = super::write_blockers::findings(name, status);
         for warning in &status.warnings {
             let grade = if warning.contains(EXPIRED) { Grade::Wrong } else { Grade::Warning };
             findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });

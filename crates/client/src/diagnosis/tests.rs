@@ -1,4 +1,5 @@
 use super::*;
+use crate::v1::write_blocker::Reason;
 
 /// A cluster of three that is well, as n1 leads it.
 fn node(id: u64) -> v1::StatusResponse {
@@ -22,6 +23,11 @@ fn node(id: u64) -> v1::StatusResponse {
 
 fn without_leader(id: u64) -> v1::StatusResponse {
     v1::StatusResponse { leader_id: 0, role: "pre-candidate".to_owned(), ..node(id) }
+}
+
+fn blocked(id: u64, reason: Reason) -> v1::StatusResponse {
+    let blocker = v1::WriteBlocker { reason: reason.into(), message: "why".to_owned() };
+    v1::StatusResponse { write_blockers: vec![blocker], ..node(id) }
 }
 
 type Answer = (String, Result<v1::StatusResponse, Error>);
@@ -190,7 +196,7 @@ fn a_node_that_was_removed_and_still_runs_is_named() {
 
 #[test]
 fn a_new_member_that_has_not_heard_of_itself_was_not_removed() {
-    let new = v1::StatusResponse { disk_full: true, ..node(4) };
+    let new = blocked(4, Reason::DiskFull);
     assert_eq!(found(&[at_home(new)]).lines().count(), 1, "only its disk is full");
 }
 
@@ -235,10 +241,41 @@ fn a_node_that_answers_with_a_refusal_runs() {
 }
 
 #[test]
+fn every_write_blocker_is_wrong() {
+    for reason in [Reason::ShuttingDown, Reason::QuorumDiskFull, Reason::AuditLog, Reason::Unspecified] {
+        assert_found(&[at_home(blocked(1, reason))], &["Wrong n1 rejects writes: why"]);
+    }
+}
+
+#[test]
+fn deleting_keys_is_advised_only_if_they_fill_the_disk() {
+    let advice = |data_dir_bytes, keys| {
+        let disk_usage = Some(v1::DiskUsage { used_bytes: 100_000_000, data_dir_bytes });
+        found(&[at_home(v1::StatusResponse { disk_usage, keys, ..blocked(1, Reason::DiskFull) })])
+    };
+    assert!(advice(90_000_000, 5).contains("its data takes 90 MB and other files 10 MB: delete keys"));
+    assert!(advice(10_000_000, 5).contains("other files 90 MB: remove other files"));
+    assert!(advice(90_000_000, 0).contains("MB: enlarge the file system"));
+}
+
+#[test]
+fn members_that_cannot_reach_each_other_are_pointed_to_initial_cluster() {
+    let moved = |id: u64| {
+        let error = "Connection refused".to_owned();
+        let other = |other| v1::OtherMember { name: format!("n{other}"), status: None, error: error.clone() };
+        let others = (1..=3).filter(|other| *other != id).map(other).collect();
+        at_home(v1::StatusResponse { others, ..without_leader(id) })
+    };
+    for asked in 1..=3 {
+        assert_found(&(1..=asked).map(moved).collect::<Vec<_>>(), &["Wrong", "--initial-cluster"]);
+    }
+}
+
+#[test]
 fn what_a_node_says_of_itself_is_judged() {
-    let full = v1::StatusResponse { disk_full: true, ..node(1) };
+    let full = blocked(1, Reason::DiskFull);
     assert_found(&[at_home(full)], &["Wrong the disk of n1 is full"]);
-    let stuck = v1::StatusResponse { disk_stuck: true, ..node(1) };
+    let stuck = blocked(1, Reason::DiskStuck);
     assert_found(&[at_home(stuck)], &["Wrong the disk of n1 does not finish a flush"]);
     let latencies = vec![v1::StageLatency { stage: "flush".to_owned(), p99_us: 120_000 }];
     assert_found(

@@ -19,6 +19,7 @@ use crate::feature_level::check_level;
 use crate::memberships::names;
 use crate::pending::{Kind, Operation, Origin, Read};
 use crate::request::{ClientRequest, ClientToken, Consistency, RequestError, ResponseBody};
+use crate::write_blocker::WriteBlocker;
 
 /// How many confirmations may be under way at a time. A round that nobody waits for any more still counts: before a
 /// leader's first entry is committed, no round ends.
@@ -182,11 +183,33 @@ impl Node {
         }
     }
 
+    /// Every reason within this node why it rejects writes or cannot store them.
+    pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
+        let mut blockers = Vec::from_iter(self.space_blocker());
+        // A log that cannot grow rejects writes as soon as its credit is used up.
+        if self.credit.disk_full() && !blockers.contains(&WriteBlocker::DiskFull) {
+            blockers.push(WriteBlocker::DiskFull);
+        }
+        blockers.extend(self.raft.is_stuck().then_some(WriteBlocker::DiskStuck));
+        blockers.extend(self.raft.leader().is_none().then_some(WriteBlocker::NoLeader));
+        blockers
+    }
+
+    /// Why only commands that free space may be proposed, regardless of the log's credit.
+    fn space_blocker(&self) -> Option<WriteBlocker> {
+        if !self.credit.takes_commands() {
+            return Some(WriteBlocker::DiskFull);
+        }
+        let full = self.raft.full_majority();
+        (!full.is_empty())
+            .then(|| WriteBlocker::QuorumDiskFull { nodes: names(self.memberships.latest(), &full) })
+    }
+
     /// The writes of this turn become one batch, as far as the credit goes.
     fn propose_parked(&mut self, effects: &mut Effects) {
         let mut left_bytes = self.credit.available_bytes();
-        let full = self.raft.full_majority();
-        let takes_commands = self.credit.takes_commands() && full.is_empty();
+        let blocker = self.space_blocker();
+        let takes_commands = blocker.is_none();
         let mut waiters = Vec::new();
         let mut payloads = Vec::new();
         let mut refused = Vec::new();
@@ -209,9 +232,9 @@ impl Node {
                 Admission::Never => refused.push(id),
             }
         }
-        let names = match self.credit.takes_commands() && !full.is_empty() {
-            true => names(self.memberships.latest(), &full),
-            false => self.config.name.clone(),
+        let names = match blocker {
+            Some(WriteBlocker::QuorumDiskFull { nodes }) => nodes,
+            _ => self.config.name.clone(),
         };
         for waiter in refused {
             mark!(LogFull);
@@ -239,7 +262,7 @@ impl Node {
             return 0;
         }
         let mut left_bytes = self.credit.available_bytes();
-        let takes_commands = self.credit.takes_commands() && self.raft.full_majority().is_empty();
+        let takes_commands = self.space_blocker().is_none();
         let mut payloads = Vec::new();
         for command in commands {
             let payload = command.encode();

@@ -32,6 +32,7 @@ fn meta() -> Meta {
         peer_url: None,
         reached_at: None,
         restored_from: None,
+        cluster_token: None,
     }
 }
 

@@ -3,6 +3,7 @@
 use lograft_kv::Command;
 
 use super::*;
+use crate::WriteBlocker;
 
 fn delete(key: &str) -> Command {
     Command::Delete { key: Bytes::copy_from_slice(key.as_bytes()), if_mod_revision: None }
@@ -17,13 +18,13 @@ fn short_space_refuses_writes_and_heals_by_itself() {
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed - 1 }]);
     let refused = bench.ask(set("k", "w"));
     assert_eq!(bench.error(refused), Some(&RequestError::DiskFull { node: "n1".to_owned() }));
-    assert!(bench.node.status().disk_full);
+    assert_eq!(bench.node.status().write_blockers, [WriteBlocker::DiskFull]);
     for consistency in [Consistency::Serializable, Consistency::Linearizable] {
         let read = bench.ask(get("k", consistency));
         assert!(matches!(bench.response_to(read), Some(Ok(_))), "reads go on");
     }
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: needed }]);
-    assert!(!bench.node.status().disk_full);
+    assert_eq!(bench.node.status().write_blockers, []);
     let token = bench.ask(set("k", "w"));
     bench.persist();
     assert!(bench.applied(token).is_some());

@@ -1,0 +1,55 @@
+//! Findings for the reasons why a node rejects writes.
+
+use super::{AUDIT_LOG, DISK_FULL, DISK_SLOW, Finding, see};
+use crate::v1;
+use crate::v1::write_blocker::Reason;
+
+/// One finding for each write blocker that the member `name` reports.
+pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
+    let finding = |blocker: &v1::WriteBlocker| {
+        let rejects = format!("{name} rejects writes: {}", blocker.message);
+        Some(Finding::wrong(match blocker.reason() {
+            // Reported with the cause, which only the statuses of all members show.
+            Reason::NoLeader => return None,
+            Reason::DiskFull => format!(
+                "the disk of {name} is full, or its data directory cannot be written: {}; writes resume automatically{}",
+                disk_full_advice(status),
+                see(DISK_FULL)
+            ),
+            Reason::QuorumDiskFull => {
+                format!("{rejects}: free space on the members whose disks are full{}", see(DISK_FULL))
+            }
+            Reason::DiskStuck => format!(
+                "the disk of {name} does not finish a flush, so {name} cannot help to commit: check that disk and its file \
+                 system; writes resume automatically{}",
+                see(DISK_SLOW)
+            ),
+            Reason::AuditLog => {
+                format!("{rejects}: free space for the file that --audit-log names{}", see(AUDIT_LOG))
+            }
+            Reason::ShuttingDown | Reason::Unspecified => rejects,
+        }))
+    };
+    status.write_blockers.iter().filter_map(finding).collect()
+}
+
+/// Deleting keys helps only if the node's own data takes most of the used space.
+fn disk_full_advice(status: &v1::StatusResponse) -> String {
+    let megabytes = |bytes: u64| bytes.div_ceil(1_000_000);
+    let Some(v1::DiskUsage { used_bytes, data_dir_bytes }) = status.disk_usage else {
+        return "check that the directory exists and that its disk has space".to_owned();
+    };
+    let other_bytes = used_bytes.saturating_sub(data_dir_bytes);
+    let advice = if other_bytes > data_dir_bytes {
+        "remove other files, enlarge the file system, or check the directory's permissions and quota"
+    } else if status.keys > 0 {
+        "delete keys (`lograft del` still works) or enlarge the file system, but never remove files from the directory"
+    } else {
+        "enlarge the file system"
+    };
+    format!(
+        "its data takes {} MB and other files {} MB: {advice}",
+        megabytes(data_dir_bytes),
+        megabytes(other_bytes)
+    )
+}

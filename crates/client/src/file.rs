@@ -1,0 +1,104 @@
+//! Reads the small files that flags name: keys, certificates, tokens and the configuration.
+
+#![expect(clippy::disallowed_types, reason = "these files are not part of a node's storage")]
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+/// The largest file that is read. A bundle of all public CAs has about 250 KiB.
+const MAX_BYTES: u64 = 16 << 20;
+
+/// The contents of the pipes that this process has drained.
+static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+
+/// Reads a whole file.
+///
+/// A regular file is read on every call, so it can be replaced at any time. Anything else, such as `/dev/stdin`, a FIFO or
+/// the shell's `<(command)`, yields its contents only once, so they are kept for the lifetime of the process.
+///
+/// # Errors
+/// Any I/O error, as [`explain`] words it, or the file exceeds 16 MiB.
+pub fn read(path: &Path) -> io::Result<Vec<u8>> {
+    if path.is_file() {
+        return read_to_end(path);
+    }
+    // Held while reading: two readers of one pipe would each get a part.
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(contents) = pipes.get(path) {
+        return Ok(contents.clone());
+    }
+    let contents = read_to_end(path)?;
+    // A regular file may have been moved into place since the first check.
+    if !path.is_file() {
+        pipes.insert(path.to_owned(), contents.clone());
+    }
+    Ok(contents)
+}
+
+/// Reads a whole file as text.
+///
+/// # Errors
+/// As [`read`], or the file is not UTF-8.
+pub fn read_to_string(path: &Path) -> io::Result<String> {
+    io::read_to_string(read(path)?.as_slice())
+}
+
+fn read_to_end(path: &Path) -> io::Result<Vec<u8>> {
+    let mut contents = Vec::new();
+    File::open(path).map_err(|error| explain(path, error))?.take(MAX_BYTES + 1).read_to_end(&mut contents)?;
+    if contents.len() as u64 > MAX_BYTES {
+        return Err(io::Error::other(format!("the file is larger than {MAX_BYTES} bytes")));
+    }
+    Ok(contents)
+}
+
+/// Checks that neither the path nor any of its parents is a symbolic link that cannot be resolved. The operating system
+/// reports such a link as "No such file" or "File exists", although `ls` shows the opposite.
+///
+/// # Errors
+/// The message names the link and its target.
+pub fn check_symlinks(path: &Path) -> io::Result<()> {
+    // With a trailing slash, even `readlink` would follow the link.
+    let path: PathBuf = path.components().collect();
+    for link in path.ancestors() {
+        let (Ok(target), Err(error)) = (fs::read_link(link), fs::metadata(link)) else { continue };
+        let problem = match error.kind() {
+            io::ErrorKind::NotFound => "does not exist: mount or create it, or correct the link".to_owned(),
+            _ => format!("cannot be resolved: {error}"),
+        };
+        let message =
+            format!("{} is a symbolic link to {}, which {problem}", link.display(), target.display());
+        return Err(io::Error::new(error.kind(), message));
+    }
+    Ok(())
+}
+
+/// Replaces the error of opening `path` with that of [`check_symlinks`], if there is one.
+pub fn explain(path: &Path, error: io::Error) -> io::Error {
+    check_symlinks(path).err().unwrap_or(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::fd::AsRawFd;
+
+    use super::*;
+
+    #[test]
+    fn a_pipe_can_be_read_repeatedly() {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(b"secret").unwrap();
+        drop(writer);
+        let path = PathBuf::from(format!("/dev/fd/{}", reader.as_raw_fd()));
+        assert_eq!([read(&path).unwrap(), read(&path).unwrap()], [b"secret"; 2]);
+    }
+
+    #[test]
+    fn an_endless_file_is_rejected() {
+        assert!(read(Path::new("/dev/zero")).unwrap_err().to_string().contains("larger than"));
+    }
+}

@@ -1,0 +1,37 @@
+//! Facts about the file system that holds a directory, for diagnostics only. A simulated machine has none.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::fs::{statfs, statvfs};
+
+use crate::host::is_simulated;
+
+/// The magic numbers of tmpfs and ramfs, from `statfs(2)`.
+const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
+
+/// How much of a file system is in use.
+#[derive(Clone, Copy, Debug)]
+pub struct Usage {
+    /// By all files.
+    pub used_bytes: u64,
+    /// By the files directly in the directory.
+    pub dir_bytes: u64,
+}
+
+/// Measures a directory and its file system; `None` if either cannot be read.
+pub fn usage(dir: &Path) -> Option<Usage> {
+    if is_simulated() {
+        return None;
+    }
+    let space = statvfs(dir).ok()?;
+    let sizes = fs::read_dir(dir).ok()?.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
+    let used_bytes = space.f_blocks.saturating_sub(space.f_bfree).saturating_mul(space.f_frsize);
+    Some(Usage { used_bytes, dir_bytes: sizes.sum() })
+}
+
+/// Whether the directory is on a file system that loses its contents when the machine restarts.
+pub fn is_in_memory(dir: &Path) -> bool {
+    // The width and signedness of `f_type` depend on the platform; the magic numbers have 32 bits.
+    !is_simulated() && statfs(dir).is_ok_and(|found| IN_MEMORY.contains(&(found.f_type as u32)))
+}
