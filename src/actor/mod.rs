@@ -448,11 +448,10 @@ impl Actor {
                 self.streams.insert(reply_to, stream);
             }
             PeerEvent::StreamEnded { reply_to, in_order } => {
-                let ended = self.streams.remove(&reply_to).and_then(|stream| stream.from);
-                if let Some(from) = ended.filter(|from| !in_order && !self.has_other_stream(*from, reply_to))
-                {
-                    debug!(peer = %from, "the peer's stream broke");
-                    turn.events.push(Event::StreamLost { from });
+                // Only a stream of appends has responses. Pulses alone may fail while the leader is well.
+                let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
+                if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
+                    self.on_stream_broken(from, reply_to, turn);
                 }
             }
             PeerEvent::Append { envelope, reply_to, request, weight } => {
@@ -494,9 +493,15 @@ impl Actor {
         }
     }
 
-    /// Whether the peer has opened another stream since. If so, the end of the old one does not matter.
-    fn has_other_stream(&self, from: NodeId, ended: ReplyTo) -> bool {
-        self.streams.range(ended..).any(|(_, stream)| stream.from == Some(from))
+    /// Reports a broken stream of appends, unless the peer has opened another one since.
+    fn on_stream_broken(&self, from: NodeId, ended: ReplyTo, turn: &mut Turn) {
+        let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
+        if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
+            debug!(peer = %from, "the peer's stream of appends broke");
+            // Bytes from before the break are no sign of life.
+            others().for_each(|(_, stream)| _ = stream.activity.take());
+            turn.events.push(Event::StreamLost { from });
+        }
     }
 
     fn carry_out(&mut self, mut effects: Effects, now: Instant) {

@@ -189,7 +189,10 @@ async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
     let (older, _older) = stream(&peers, PEER).await;
     let (newer, _newer) = stream(&peers, PEER).await;
     let (others, _others) = stream(&peers, other).await;
-    assert_eq!(lost(&mut actor), []);
+    peers.pulses_opened(PEER, Activity::default()).await.unwrap();
+    let pulses = peers.pulses_opened(PEER, Activity::default()).await.unwrap();
+    peers.stream_ended(pulses, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [], "pulses neither count nor replace a stream of appends");
     peers.stream_ended(older, false).await.unwrap();
     assert_eq!(lost(&mut actor), [], "the peer has opened another stream since");
     peers.stream_ended(newer, false).await.unwrap();

@@ -18,10 +18,10 @@ use lograft_client::wording;
 use lograft_node::Envelope;
 use lograft_os::host::is_simulated;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_stream::wrappers::IntervalStream;
-use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::debug;
 
@@ -62,10 +62,9 @@ impl Pulse {
         while leads.wait_for(|leads| *leads).await.is_ok() {
             let thread = (!is_simulated()).then(|| THREAD.as_ref()).flatten();
             let thread = thread.map_or_else(Handle::current, |thread| thread.handle().clone());
-            // The task is not aborted: to the peer, a broken stream means that this process has exited.
-            let stop = CancellationToken::new();
-            thread.spawn(self.clone().run(stop.clone()).boxed());
-            let _stops = stop.drop_guard();
+            // The task ends with the set.
+            let mut sending = JoinSet::new();
+            sending.spawn_on(self.clone().run().boxed(), &thread);
             if leads.wait_for(|leads| !*leads).await.is_err() {
                 break;
             }
@@ -73,27 +72,27 @@ impl Pulse {
         pending().await
     }
 
-    async fn run(self, stop: CancellationToken) {
-        while !stop.is_cancelled() {
-            if let Err(status) = self.send(&stop).await {
+    async fn run(self) {
+        loop {
+            if let Err(status) = self.send().await {
                 debug!(peer = self.peer, status = wording::of_status(&status), "cannot send pulses");
             }
             sleep(RETRY).await;
         }
     }
 
-    /// Sends pulses until `stop` closes their stream, or the connection fails.
-    async fn send(&self, stop: &CancellationToken) -> Result<(), Status> {
-        let dial = self.dialer.connect_once(&self.peer, &self.url, keep_alive(self.silence));
-        let Some(channel) = stop.run_until_cancelled(dial).await else { return Ok(()) };
+    /// Sends pulses until the connection fails.
+    async fn send(&self) -> Result<(), Status> {
+        let channel = self.dialer.connect_once(&self.peer, &self.url, keep_alive(self.silence)).await;
         let channel = channel.map_err(|error| Status::unavailable(wording::innermost(&error)))?;
         let Envelope { cluster, from, to, incarnation } = self.envelope;
         let pulse =
             v1::PulseRequest { cluster_id: cluster.get(), from: from.get(), to: to.get(), incarnation };
         let mut ticks = interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let pulses =
-            IntervalStream::new(ticks).map(move |_| pulse).take_until(stop.clone().cancelled_owned());
+        // The connection's own task drives the stream, and would outlive this call.
+        let (_open, closed) = oneshot::channel::<()>();
+        let pulses = IntervalStream::new(ticks).map(move |_| pulse).take_until(closed);
         RaftClient::new(channel).pulse(pulses).await.map(drop)
     }
 }

@@ -468,7 +468,7 @@ impl Raft for RaftService {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
         });
-        // The sender's pings queue behind its entries, so on a slow link they cannot show that the connection works.
+        // Keepalives spare the sender its pings, which would time out behind its entries on a slow link.
         let mut keepalives =
             interval_at(Instant::now() + self.election_timeout / 4, self.election_timeout / 4);
         keepalives.set_missed_tick_behavior(MissedTickBehavior::Delay);

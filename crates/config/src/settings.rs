@@ -226,7 +226,7 @@ pub const SETTINGS: &[Setting] = &[
         value_name: "DURATION",
         kind: Kind::Milliseconds,
         default: Some("1s"),
-        help: "How long a node waits for a leader before it asks for votes; two fifths of it, and 400ms at least, for one that is frozen or cut off (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
+        help: "How long a follower trusts a leader without heartbeats; one from which no bytes arrive is suspected after two fifths of it, but not before 400ms (50ms to 50s, at least five heartbeats; a bare number is milliseconds)",
     },
     Setting {
         group: LOGGING,

@@ -47,6 +47,8 @@ type Votes = BTreeSet<NodeId>;
 pub(super) struct Election {
     /// The pre-votes of the latest poll. Without this node's own, it has yielded to a better candidate and cannot win.
     poll: Option<Votes>,
+    /// A node yields only once, because the better candidate may be cut off from a majority.
+    has_yielded: bool,
     /// Ticks until the next poll. 0 while a leader is trusted, so that the first poll follows its loss at once.
     wait_ticks: u32,
     /// The last backoff step; 0 before the first.
@@ -268,7 +270,9 @@ impl Raft {
         }
         let own = (self.term().next(), self.log.last(), Reverse(self.config.id));
         if (request.term, request.last, Reverse(from)) > own
+            && self.log.configuration().is_voter(from)
             && let Some(pre_votes) = &mut self.election.poll
+            && !std::mem::replace(&mut self.election.has_yielded, true)
         {
             pre_votes.remove(&self.config.id);
             mark!(PollYielded);

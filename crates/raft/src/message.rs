@@ -60,8 +60,8 @@ pub struct AppendEntries {
     /// It only tells a new commit index. The leader has no use for a response that says that it matched, so the receiver's
     /// caller may leave that out.
     pub is_notice: bool,
-    /// It has no entries, but checks whether earlier ones have arrived. So unlike a heartbeat, it should not overtake
-    /// them: they would be sent again. Never sent.
+    /// It has no entries, but checks whether the peer's log reaches `prev`. So unlike a heartbeat, it should travel in order
+    /// with entries, and no later heartbeat should replace it. Never sent.
     pub trails_entries: bool,
     /// The receiver's caller has cut entries off the end, for lack of credit: the response is [`AppendResult::Busy`].
     /// Never sent.

@@ -13,7 +13,7 @@ use super::config::Config;
 use super::log_view::LogView;
 use super::message::AppendEntries;
 
-/// A probe carries at most this many bytes of entries, because a probe may be rejected or repeated.
+/// A probe whose entries would exceed this many bytes is sent empty, because a probe may be rejected or repeated.
 const MAX_PROBE_BYTES: usize = 16 << 10;
 
 /// A leader's view of one peer.
@@ -41,6 +41,8 @@ pub(super) struct Progress {
     transfer: bool,
     /// Send no entries until the next heartbeat, and ask for no transfer.
     paused: bool,
+    /// The peer has lacked credit, and nothing has matched since. Only a probe with entries shows whether it still does.
+    is_busy: bool,
     last_request_id: u64,
     stale_through: u64,
     /// The highest commit index that was sent to the peer.
@@ -102,6 +104,7 @@ impl Progress {
             state: State::Probe { outstanding: None },
             transfer: false,
             paused: false,
+            is_busy: false,
             last_request_id,
             stale_through: last_request_id,
             commit_told: LogIndex::ZERO,
@@ -203,6 +206,7 @@ impl Progress {
             {
                 self.next_index = self.match_index.max(log.log_start().index).next();
                 self.state = State::Replicate(InFlight::default());
+                self.is_busy = false;
             }
             // A response to a heartbeat: it says nothing about where the probe looks.
             State::Probe { .. } => {}
@@ -231,7 +235,7 @@ impl Progress {
         mark!(BusyFollower);
         let news = self.raise_match(match_index, log);
         self.look_at(self.match_index.next(), log);
-        self.paused = true;
+        (self.paused, self.is_busy) = (true, true);
         news
     }
 
@@ -358,10 +362,11 @@ impl Progress {
         }
         let mut entries = log.entries(self.next_index, config.max_append_entries, config.max_append_bytes);
         let bytes = entries.iter().map(|entry| entry.size_bytes as usize).sum();
-        if matches!(self.state, State::Probe { .. }) && bytes > MAX_PROBE_BYTES {
+        if matches!(self.state, State::Probe { .. }) && bytes > MAX_PROBE_BYTES && !self.is_busy {
             entries.clear();
         }
-        let message = self.message_at_next(log, entries, says);
+        let message =
+            AppendEntries { trails_entries: entries.is_empty(), ..self.message_at_next(log, entries, says) };
         let last = message.prev.index.plus(message.entries.len() as u64);
         match &mut self.state {
             State::Probe { outstanding } => *outstanding = Some(message.request_id),

@@ -199,7 +199,7 @@ impl Node {
                 _ = self.mailbox.recv() => return Outcome::Served,
                 Some(event) = self.lane.recv() => match event {
                     PeerEvent::Event(Event::Refused) => {}
-                    PeerEvent::StreamOpened { responses, .. } => streams.push(responses),
+                    PeerEvent::StreamOpened { stream, .. } => streams.push(stream),
                     PeerEvent::StreamEnded { .. } => streams.clear(),
                     PeerEvent::Removal { respond, .. } => drop(respond.send(self.removal.clone())),
                     _ => return Outcome::Served,

@@ -26,15 +26,9 @@ pub(super) async fn receive(
     service.prove(proof, envelope.from).await?;
     let id = service.actor.pulses_opened(envelope.from, activity).await.map_err(gone)?;
     let mut stopping = service.stopping.clone();
-    let in_order = loop {
-        tokio::select! {
-            _ = stopping.wait_for(|stop| *stop) => break true,
-            pulse = stream.message() => match pulse {
-                Ok(Some(_)) => {}
-                Ok(None) => break true,
-                Err(_) => break false,
-            },
-        }
-    };
-    service.actor.stream_ended(id, in_order).await.map_err(gone)
+    tokio::select! {
+        _ = stopping.wait_for(|stop| *stop) => {}
+        () = async { while let Ok(Some(_)) = stream.message().await {} } => {}
+    }
+    service.actor.stream_ended(id, true).await.map_err(gone)
 }

@@ -182,6 +182,21 @@ fn entries_without_an_acknowledgement_are_sent_again_only_if_the_peer_lacks_them
 }
 
 #[test]
+fn a_probe_for_large_entries_is_empty_unless_it_asks_a_busy_peer_for_credit() {
+    let entries = (1..=9).map(|index| EntryMeta { id: id(1, index), size_bytes: 1 << 20 });
+    let log =
+        LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, Configuration::new([NodeId::new(1)]))], entries);
+    let mut progress = Progress::new(index(2), 0);
+    let probe = progress.next_append(&log, &config(), SAYS).expect("a probe");
+    assert!(probe.entries.is_empty());
+    assert!(probe.trails_entries, "a later heartbeat must not replace it");
+    progress.matched(probe.request_id, index(1), &log);
+    let request = progress.next_append(&log, &config(), SAYS).expect("entries");
+    progress.busy(request.request_id, index(1), &log);
+    assert_eq!(indexes(Some(progress.heartbeat_due(&log, &config(), SAYS))), [2]);
+}
+
+#[test]
 fn a_commit_is_told_once_and_only_as_far_as_the_peer_matched() {
     let log = log(&[1; 9]);
     let mut progress = replicating(3, &log);

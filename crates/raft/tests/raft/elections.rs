@@ -77,6 +77,41 @@ fn the_longer_log_wins_at_once_whichever_follower_suspects_first() {
 }
 
 #[test]
+fn a_better_candidate_that_cannot_win_does_not_block_the_one_that_can() {
+    let mut cluster = Cluster::with_logs(&[(1, &[1, 1, 1]), (1, &[1, 1]), (1, &[1]), (1, &[1]), (1, &[])]);
+    cluster.crash(5);
+    for far in [3, 4] {
+        cluster.cut_one_way(1, far);
+        cluster.cut_one_way(far, 1);
+    }
+    for _ in 0..LONG {
+        cluster.tick(2, 1);
+        // Node 1 is close to node 2: its own poll, which node 2 has provoked, arrives before any other response.
+        while let Some(at) =
+            cluster.network.iter().position(|packet| [packet.from, packet.to].contains(&id(1)))
+        {
+            let packet = cluster.network.remove(at).expect("it is there");
+            cluster.deliver(packet);
+        }
+        cluster.settle();
+    }
+    assert_eq!(cluster.leaders(), [(2, 2)]);
+}
+
+#[test]
+fn a_voter_does_not_yield_to_a_node_without_a_vote() {
+    let mut cluster = led_by_node_1(3);
+    cluster.crash(1);
+    cluster.step(3, SUSPECT);
+    cluster.network.clear();
+    cluster.step(2, SUSPECT);
+    let request = RequestVote { term: term(2), last: at(1, 9), pre_vote: true, leadership_transfer: false };
+    cluster.request(4, 2, Request::RequestVote(request));
+    cluster.settle();
+    assert_eq!(cluster.leaders(), [(2, 2)]);
+}
+
+#[test]
 fn a_split_vote_costs_one_backoff_step() {
     let mut cluster = split_vote();
     cluster.run(2 * step_ticks());
