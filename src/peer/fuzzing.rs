@@ -43,7 +43,6 @@ const LIMITS: Limits = Limits {
     promote_after_ms: 100,
     deletions_age_ms: 1000,
     clock_drift_percent: 1,
-    max_checkpoint_gap_ms: 1000,
 };
 
 /// This node's identity: small numbers, so that short inputs can address it.

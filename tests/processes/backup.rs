@@ -163,6 +163,48 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     }
 }
 
+/// A backup must restore in every later version, so never regenerate this one. It has no lease clock.
+const EARLY_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/backup.db");
+
+/// The token of its user `admin`.
+const EARLY_TOKEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/admin.token");
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_request_ids() {
+    let (code, _, errors) = run(&["verify", EARLY_BACKUP]);
+    assert_eq!(code, 0, "{errors}");
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let (code, _, errors) = restore(node, Path::new(EARLY_BACKUP));
+    assert_eq!(code, 0, "{errors}");
+    node.start();
+    let endpoints = format!("--endpoints=127.0.0.1:{}", node.client_port);
+    let admin = |arguments: &[&str]| run(&[arguments, &[&endpoints, "--token-file", EARLY_TOKEN]].concat());
+    let begun = Instant::now();
+    while admin(&["get", "plain"]).0 != 0 {
+        assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+        pause().await;
+    }
+    let output = |arguments: &[&str]| {
+        let (code, out, errors) = admin(arguments);
+        assert_eq!(code, 0, "{arguments:?}: {errors}");
+        out
+    };
+    assert_ne!(run(&["get", "plain", &endpoints]).0, 0, "auth is enabled");
+    // The backup has this request, and a later write to its key.
+    output(&["set", "owned", "first", "--request-id=retried"]);
+    assert_eq!(output(&["list"]), "checkpointed\na\nfresh\nd\nowned\nsecond\nplain\nc\n");
+    // Both leases have a TTL of an hour. The first was checkpointed after five minutes.
+    for (lease, key, expected_ms) in
+        [("7", "checkpointed", 3_000_000..3_310_000), ("8", "fresh", 3_310_000..3_600_001)]
+    {
+        let out = output(&["lease", "ttl", lease, "--keys"]);
+        let (left_ms, keys) = out.trim_end().split_once('\n').expect("a time and a key");
+        assert!(expected_ms.contains(&left_ms.parse::<u64>().expect("a number")), "{out}");
+        assert_eq!(keys, key);
+    }
+}
+
 /// Runs the program with this file as its stdin.
 fn fed(file: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     let stdin = fs::File::open(file).expect("readable");

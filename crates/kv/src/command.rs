@@ -61,8 +61,8 @@ pub enum Command {
         /// Only the one that this entry has granted. Leaders, which end leases whose time is over, say which one they mean.
         granted: Option<LogIndex>,
     },
-    /// Notes how much time is left of leases, for the next leader. Leaders propose it.
-    Checkpoint(Vec<Checkpoint>),
+    /// Records the lease clock and deadlines for the next leader. Leaders propose it.
+    Checkpoint(Checkpoint),
     /// Changes who may do what.
     Access(AccessChange),
     /// A command on a single key or a transaction, once.

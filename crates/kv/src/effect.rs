@@ -58,7 +58,7 @@ pub enum Effect {
         /// How many keys went with it.
         deleted: u64,
     },
-    /// Roles or users have changed; or old deletions were forgotten, or the time that is left of leases was noted, which no
+    /// Roles or users have changed; or old deletions were forgotten, or leases were checkpointed, which no
     /// client asks for.
     Noted,
 }

@@ -10,7 +10,7 @@
 //! ```text
 //! {"command":"GRANT","lease":7,"ttl_ms":10000}
 //! {"command":"REVOKE","lease":7,"granted":12}
-//! {"command":"CHECKPOINT","leases":[{"lease":7,"granted":12,"left_ms":5000}]}
+//! {"command":"CHECKPOINT","clock_ms":2000,"leases":[{"lease":7,"granted":12,"left_ms":5000}]}
 //! {"command":"FORGET","revision":7}
 //! {"command":"BUMP","revision":1099511627776}
 //! ```
@@ -97,7 +97,7 @@ impl Command {
             Self::Access(change) => return Plain::Access { change: change.clone(), user: None }.encode(),
             Self::By(signer, command) => return encode_by(signer, command),
             Self::Once(once, command) => return encode_once(once, command),
-            Self::Checkpoint(leases) => return Plain::Checkpoint { leases: leases.clone() }.encode(),
+            Self::Checkpoint(checkpoint) => return Plain::Checkpoint(checkpoint.clone()).encode(),
         };
         let key = Field::new("key", key);
         let condition = if_mod_revision
@@ -437,9 +437,7 @@ enum Plain {
         #[serde(skip_serializing_if = "Option::is_none")]
         user: Option<Signer>,
     },
-    Checkpoint {
-        leases: Vec<Checkpoint>,
-    },
+    Checkpoint(Checkpoint),
     Access {
         change: AccessChange,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -459,7 +457,7 @@ impl Plain {
             Self::Bump { revision } => (Command::Bump { revision }, None),
             Self::Grant { lease, ttl_ms, label, user } => (Command::Grant { lease, ttl_ms, label }, user),
             Self::Revoke { lease, granted, user } => (Command::Revoke { lease, granted }, user),
-            Self::Checkpoint { leases } => (Command::Checkpoint(leases), None),
+            Self::Checkpoint(checkpoint) => (Command::Checkpoint(checkpoint), None),
             Self::Access { change, user } => (Command::Access(change), user),
         }
     }

@@ -11,12 +11,22 @@ pub struct Lease {
     pub granted: LogIndex,
     /// How long it lives after it was granted or kept alive, in milliseconds.
     pub ttl_ms: u64,
-    /// How much of that was left at the last checkpoint. The whole if it was kept alive since.
+    /// How much of that remained at `measured_at_ms`. A full TTL unless it [is checkpointed](Self::is_checkpointed).
     pub left_ms: u64,
+    /// The [lease clock](crate::Store::lease_clock_ms) at which `left_ms` was measured.
+    pub measured_at_ms: u64,
     /// Whose it is: the [`owner_id`](crate::owner_id) of the user to whom it was granted. 0: nobody's.
     pub owner: u64,
     /// What it tells people; `None`: nothing.
     pub label: Option<Arc<Label>>,
+}
+
+impl Lease {
+    /// Whether `left_ms` and `measured_at_ms` give it a deadline. If not, the leader renews it in memory, and the next
+    /// leader gives it a full TTL.
+    pub const fn is_checkpointed(&self) -> bool {
+        self.left_ms < self.ttl_ms || self.measured_at_ms > 0
+    }
 }
 
 /// What a lease tells people. The cluster never looks at it.
@@ -29,15 +39,43 @@ pub struct Label {
     pub since_s: u64,
 }
 
-/// What was left of a lease when the leader looked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+/// The part of a leader's lease timers that the next leader resumes from.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Checkpoint {
+    /// The [lease clock](crate::Store::lease_clock_ms) at which `leases` were measured. The store's clock advances to it,
+    /// but never goes back.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub clock_ms: u64,
+    /// The leases to update. Others keep their deadlines.
+    pub leases: Vec<RemainingTtl>,
+}
+
+impl Checkpoint {
+    /// The checkpoint that clears the deadline of a lease: it restores the values that the lease had when it was granted.
+    pub fn renewal(lease: LeaseId, granted: LogIndex, ttl_ms: u64) -> Self {
+        Self { clock_ms: 0, leases: vec![RemainingTtl { lease, granted, left_ms: ttl_ms }] }
+    }
+
+    /// Whether this is a [renewal](Self::renewal). A leader's clock is never 0.
+    pub const fn is_renewal(&self) -> bool {
+        self.clock_ms == 0
+    }
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+/// The remaining TTL of one lease in a [`Checkpoint`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RemainingTtl {
     /// The lease.
     pub lease: LeaseId,
     /// [`Lease::granted`]. If another lease has the id now, nothing happens.
     pub granted: LogIndex,
-    /// In milliseconds.
+    /// The new [`Lease::left_ms`]; capped at the TTL.
     pub left_ms: u64,
 }
 

@@ -9,9 +9,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use lograft_types::{LeaseId, Revision, level};
+use twox_hash::XxHash3_128;
 
-use crate::lease::Lease;
-use crate::line::lease_line_bytes;
+use crate::lease::{Checkpoint, Lease, RemainingTtl};
+use crate::line::{Line, lease_line_bytes};
 use crate::ordered_map::{MapValue, OrderedMap};
 use crate::state_hash::lease_hash;
 
@@ -25,7 +26,7 @@ pub const MAX_LEASE_KEYS: usize = 100_000;
 ///
 /// # Invariants
 /// - A key is attached here to the lease that its value names, and to no other. That lease exists.
-/// - `hash_sum` and `size_bytes` are the sums over the lines of the leases.
+/// - `hash_sum` and `size_bytes` are the sums over the lines of the leases and of the clock.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// Under the id in big-endian bytes.
@@ -36,6 +37,8 @@ pub(crate) struct Leases {
     owners: Arc<BTreeMap<u64, u64>>,
     /// How many leases have a label.
     labelled: usize,
+    /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
+    clock_ms: u64,
     hash_sum: u128,
     size_bytes: u64,
 }
@@ -97,6 +100,28 @@ impl Leases {
 
     pub(crate) const fn size_bytes(&self) -> u64 {
         self.size_bytes
+    }
+
+    pub(crate) const fn clock_ms(&self) -> u64 {
+        self.clock_ms
+    }
+
+    pub(crate) fn set_clock(&mut self, clock_ms: u64) {
+        let ((old_hash, old_bytes), (hash, bytes)) = (clock_line(self.clock_ms), clock_line(clock_ms));
+        self.hash_sum = self.hash_sum.wrapping_sub(old_hash).wrapping_add(hash);
+        self.size_bytes = self.size_bytes - old_bytes + bytes;
+        self.clock_ms = clock_ms;
+    }
+
+    /// Advances the clock, and updates those leases in the checkpoint that still exist.
+    pub(crate) fn checkpoint(&mut self, checkpoint: &Checkpoint) {
+        self.set_clock(self.clock_ms.max(checkpoint.clock_ms));
+        for &RemainingTtl { lease: id, granted, left_ms } in &checkpoint.leases {
+            if let Some(lease) = self.get(id).filter(|lease| lease.granted == granted) {
+                let left_ms = left_ms.min(lease.ttl_ms);
+                self.put(id, Lease { left_ms, measured_at_ms: checkpoint.clock_ms, ..lease.clone() });
+            }
+        }
     }
 
     /// The leases after an id, in order. 0 is before all of them.
@@ -176,6 +201,16 @@ impl Leases {
             self.by_id.get(&id).expect("keys are attached to leases that exist").clone();
         self.by_id.insert(&id, LeaseRecord { lease, keys: change(keys) });
     }
+}
+
+/// The hash and the length of the clock's line. A clock at 0 has no line.
+fn clock_line(clock_ms: u64) -> (u128, u64) {
+    if clock_ms == 0 {
+        return (0, 0);
+    }
+    let mut line = Vec::new();
+    Line::LeaseClock(clock_ms).append_to(&mut line);
+    (XxHash3_128::oneshot(&line), line.len() as u64)
 }
 
 fn place(id: LeaseId, key: &[u8]) -> Vec<u8> {

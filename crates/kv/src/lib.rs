@@ -43,7 +43,7 @@ pub use command::{Command, CommandError, Once, Signer};
 pub use deletions::{MAX_DELETIONS, MAX_DELETIONS_BYTES};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use key::Key;
-pub use lease::{Attachment, Checkpoint, Label, Lease};
+pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
 pub use leases::MAX_LEASE_KEYS;
 pub use line::parse::LineError;
 pub use ordered_map::{MapValue, OrderError, OrderedMap, Range, Usage};

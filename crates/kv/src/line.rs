@@ -20,6 +20,8 @@ pub(crate) enum Line<K, V, R, A> {
     Forgotten(Revision),
     /// A key was deleted at this revision.
     Deletion(K, Revision),
+    /// The lease clock in milliseconds, if it is not 0.
+    LeaseClock(u64),
     /// A lease.
     Lease(LeaseId, Lease),
     /// The requests of the user with this hash are forgotten up to this revision; of [`ANYBODY`]: those of all.
@@ -68,6 +70,8 @@ pub(crate) enum Place<K> {
     Forgotten,
     /// A deleted key.
     Deletion(K),
+    /// The lease clock.
+    LeaseClock,
     /// A lease.
     Lease(LeaseId),
     /// Up to which revision the requests of a user are forgotten.
@@ -84,6 +88,7 @@ impl Place<&[u8]> {
             Self::Access => Place::Access,
             Self::Forgotten => Place::Forgotten,
             Self::Deletion(key) => Place::Deletion(key.into()),
+            Self::LeaseClock => Place::LeaseClock,
             Self::Lease(id) => Place::Lease(id),
             Self::ForgottenRequests(user) => Place::ForgottenRequests(user),
             Self::Request(index) => Place::Request(index),
@@ -106,6 +111,7 @@ impl OwnedLine {
             Self::Access(access) => Line::Access(access),
             Self::Forgotten(revision) => Line::Forgotten(*revision),
             Self::Deletion(key, revision) => Line::Deletion(key, *revision),
+            Self::LeaseClock(clock_ms) => Line::LeaseClock(*clock_ms),
             Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
             Self::ForgottenRequests(user, revision) => Line::ForgottenRequests(*user, *revision),
             Self::Request(done) => Line::Request(done),
@@ -120,6 +126,7 @@ impl<'a> BorrowedLine<'a> {
             Self::Access(_) => Place::Access,
             Self::Forgotten(_) => Place::Forgotten,
             Self::Deletion(key, _) => Place::Deletion(key),
+            Self::LeaseClock(_) => Place::LeaseClock,
             Self::Lease(id, _) => Place::Lease(*id),
             Self::ForgottenRequests(user, _) => Place::ForgottenRequests(*user),
             Self::Request(done) => Place::Request(done.index),
@@ -134,7 +141,7 @@ impl<'a> BorrowedLine<'a> {
             | Self::Deletion(_, revision)
             | Self::ForgottenRequests(_, revision) => *revision,
             Self::Request(done) => done.revision,
-            Self::Lease(..) | Self::Access(_) => Revision::new(0),
+            Self::LeaseClock(_) | Self::Lease(..) | Self::Access(_) => Revision::new(0),
             Self::Pair(_, versioned) => versioned.mod_revision,
         }
     }
@@ -151,11 +158,15 @@ impl<'a> BorrowedLine<'a> {
                 Field::new("deleted", key).append_to(out);
                 append_number(",\"revision\":", revision.get(), out);
             }
+            Self::LeaseClock(clock_ms) => append_number("{\"lease_clock_ms\":", *clock_ms, out),
             Self::Lease(id, lease) => {
                 append_number("{\"lease\":", id.get(), out);
                 append_number(",\"granted\":", lease.granted.get(), out);
                 append_number(",\"ttl_ms\":", lease.ttl_ms, out);
                 append_number(",\"left_ms\":", lease.left_ms, out);
+                if lease.measured_at_ms != 0 {
+                    append_number(",\"measured_at_ms\":", lease.measured_at_ms, out);
+                }
                 if lease.owner != 0 {
                     append_number(",\"owner\":", lease.owner, out);
                 }
@@ -207,6 +218,10 @@ pub(crate) fn line_bytes(key: &[u8], versioned: &VersionedValue) -> u64 {
 pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
     let names = r#"{"lease":,"granted":,"ttl_ms":,"left_ms":}"#.len() + "\n".len();
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms];
+    let measured_at = match lease.measured_at_ms {
+        0 => 0,
+        at_ms => r#","measured_at_ms":"#.len() as u64 + digits(at_ms),
+    };
     let owner = match lease.owner {
         0 => 0,
         owner => r#","owner":"#.len() as u64 + digits(owner),
@@ -215,7 +230,7 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
         let label = serde_json::to_vec(&**label).expect("a vector takes everything");
         (r#","label":"#.len() + label.len()) as u64
     });
-    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + owner + label
+    names as u64 + numbers.into_iter().map(digits).sum::<u64>() + measured_at + owner + label
 }
 
 /// The same for a deletion.

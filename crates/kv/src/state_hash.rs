@@ -8,7 +8,8 @@
 //! - A remembered deletion's hash is XXH3-128 of 24 bytes: XXH3-128 of the key, and the revision. That of the revision
 //!   up to which deletions are forgotten is XXH3-128 of its 8 bytes. A store that remembers none has neither.
 //! - A lease's hash is XXH3-128 of 32 bytes: its id, the entry that granted it, its time to live, and what was left of
-//!   that. If it has an owner, that follows (8 bytes).
+//!   that. If it has an owner, that follows (8 bytes). If it has a `measured_at_ms`, its hash is XXH3-128 of the
+//!   hash without it (16 bytes) and that time (8 bytes). The lease clock's hash is XXH3-128 of its line.
 //! - The sum of these hashes, modulo 2^128, represents the set of pairs, deletions and leases: each is added when it
 //!   appears and subtracted when it goes, in any order.
 //! - The state's hash is XXH3-128 of the sum (16 bytes) and the store's revision (8 bytes). So even a key that was
@@ -44,6 +45,18 @@ pub(crate) fn pair_hash(key: &[u8], stored: &VersionedValue) -> u128 {
 
 /// The hash of a lease.
 pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
+    let hash = lease_base_hash(id, lease);
+    if lease.measured_at_ms == 0 {
+        return hash;
+    }
+    let mut bytes = [0; 24];
+    bytes[..16].copy_from_slice(&hash.to_le_bytes());
+    bytes[16..].copy_from_slice(&lease.measured_at_ms.to_le_bytes());
+    XxHash3_128::oneshot(&bytes)
+}
+
+/// The hash of a lease without its `measured_at_ms`.
+fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms, lease.owner, since_s];

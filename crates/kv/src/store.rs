@@ -241,6 +241,12 @@ impl Store {
         self.leases.get(id)
     }
 
+    /// The lease clock at the last [`Checkpoint`](crate::Checkpoint): a lower bound on the milliseconds for which the cluster
+    /// has had a leader. Lease deadlines refer to it.
+    pub const fn lease_clock_ms(&self) -> u64 {
+        self.leases.clock_ms()
+    }
+
     /// How many leases there are.
     pub const fn lease_count(&self) -> usize {
         self.leases.len()

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use crate::{
     AccessChange, Attachment, Checkpoint, Command, Compare, CompareTarget, KeyRange, KeyRight, Label, Once,
-    Op, Operand, Ordering, Resources, Revisions, Role, Selection, Signer, Sort, Txn,
+    Op, Operand, Ordering, RemainingTtl, Resources, Revisions, Role, Selection, Signer, Sort, Txn,
 };
 
 fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
@@ -98,7 +98,8 @@ pub(crate) fn transactions(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = T
 /// The commands that name no keys.
 pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
     let granted = || (1..30_u64).prop_map(LogIndex::new);
-    let checkpoint = (leases(), granted(), 0..30_000_u64).prop_map(|(lease, granted, left_ms)| Checkpoint {
+    let time_ms = || prop_oneof![1 => Just(0), 3 => 1..30_000_u64];
+    let remaining = (leases(), granted(), time_ms()).prop_map(|(lease, granted, left_ms)| RemainingTtl {
         lease,
         granted,
         left_ms,
@@ -109,7 +110,8 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
             .prop_map(|(lease, ttl_ms, label)| Command::Grant { lease, ttl_ms, label }),
         1 => (leases(), prop::option::of(granted()))
             .prop_map(|(lease, granted)| Command::Revoke { lease, granted }),
-        1 => prop::collection::vec(checkpoint, 0..3).prop_map(Command::Checkpoint),
+        1 => (time_ms(), prop::collection::vec(remaining, 0..3))
+            .prop_map(|(clock_ms, leases)| Command::Checkpoint(Checkpoint { clock_ms, leases })),
     ]
 }
 

@@ -1,22 +1,26 @@
-//! The leader's clock for leases.
+//! Lease timers. Only the leader runs them, and it proposes the entry that revokes an expired lease.
 //!
-//! The state machine has no clock. The leader measures the time of every lease, and proposes an entry that ends it. What
-//! a holder is told always ends before that:
+//! Time is measured on the *lease clock*: the milliseconds for which the cluster has had a leader. Checkpoints record its
+//! value in the log, and each leader resumes it from the last one. It may fall behind real time, but never runs ahead.
 //!
-//! - A holder may rely on its lease for its time to live, counted from when it *sent* the last keep-alive that was
-//!   answered. The leader counts from when it *handles* the keep-alive, and longer, by as much as clocks may differ
-//!   ([`Limits::clock_drift_percent`]).
+//! **A lease never expires early.**
+//!
+//! - A holder may rely on its lease for the TTL, counted from when it *sent* the last acknowledged keep-alive. The leader
+//!   counts from when it *handles* the keep-alive, and adds [`Limits::clock_drift_percent`].
 //! - A keep-alive counts only once a majority has confirmed the leader after it arrived, like a linearizable read. So every
-//!   later leader begins later, and gives each lease its whole time anew.
-//! - So that the dead do not live for ever when leaders change often, the leader notes in the log how much is left of a
-//!   lease that nobody keeps alive, and the next leader gives it only that. It does so for all leases before it hands over
-//!   in order. Before such a lease is kept alive again, the log must say so.
+//!   later leader starts later, and gives a full TTL to each lease that has no deadline in the log.
+//! - If a lease has a deadline in the log, a keep-alive is acknowledged only after an entry has cleared it.
 //!
-//! Whoever holds a lease can still be late: a process that was stopped does not know it. That is what `if_lease` is for.
+//! **An abandoned lease expires, however often leaders change.** The leader checkpoints the deadline of every lease that
+//! it has not itself granted or renewed within half the TTL, or [`MAX_UNLOGGED_MS`] if that is less. That includes all
+//! leases that it inherits. While the log has any deadline, the leader also checkpoints the clock, which takes one small
+//! entry for any number of leases.
+//!
+//! A holder can still be late: a process that was paused does not notice. `if_lease` fences its writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lograft_kv::{Checkpoint, Command, Effect, Lease, Store};
+use lograft_kv::{Checkpoint, Command, Effect, RemainingTtl, Store};
 use lograft_raft::Raft;
 use lograft_types::{LeaseId, LogIndex, Term, mark};
 
@@ -26,65 +30,135 @@ use crate::limits::Limits;
 use crate::pending::Pending;
 use crate::request::LeaseTime;
 
-/// A tick ends no more leases than this, and notes what is left of no more. The next tick goes on.
+/// The most leases that one tick revokes, and the most deadlines in one checkpoint. The next tick continues.
 ///
 /// 1,000: the entries of a tick take no longer than those of a busy one.
-pub(crate) const MAX_PER_TICK: usize = 1_000;
+const MAX_PER_TICK: usize = 1_000;
 
-/// Before a handover, the leader notes what is left of a lease if this share of its time is over: a tenth.
-const NOTICEABLE_SHARE: u64 = 10;
+/// The clock is checkpointed once more than one part in this many of the term is missing from the log.
+///
+/// 4: a term of any length counts by at least three quarters, and a term of an hour takes about 50 entries.
+const UNLOGGED_TERM_PARTS: u64 = 4;
 
-/// No entry has this index: the log does not say that the whole time is left.
-const NEVER: LogIndex = LogIndex::new(u64::MAX);
+/// The most progress of a lease or of the clock that the log may lack, and so the most that a crash adds to a lease.
+///
+/// Five minutes, as in etcd. Without it, a crash could extend a lease of a day by twelve hours.
+const MAX_UNLOGGED_MS: u64 = 300_000;
 
-/// The leases as the leader measures them.
+/// The lease clock and the timers of all leases, on the leader.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseClock {
     /// Milliseconds since the node started, as the node counts them: never faster than real time.
-    now_ms: u64,
+    node_ms: u64,
     /// `None` unless this node leads and has applied an entry of its own term.
     tenure: Option<Tenure>,
 }
 
-/// The leases in one term of this node.
+/// The leases in one term of this node. Times are on the lease clock, unless their name says otherwise.
+///
+/// # Invariants
+/// - `deadlines` has an element for each timer, and `unlogged` has one for each timer that is [`Timer::unlogged`].
+/// - A lease whose revocation is in the log has no timer.
 #[derive(Debug)]
 struct Tenure {
     term: Term,
-    leases: BTreeMap<LeaseId, Timer>,
-    /// When to look at each lease again.
-    agenda: BTreeSet<(u64, LeaseId)>,
+    /// The value from which this node resumed the clock.
+    resumed_ms: u64,
+    /// The node's own time at which it did.
+    resumed_node_ms: u64,
+    now_ms: u64,
+    /// The clock in the last checkpoint, which may be uncommitted.
+    logged_ms: u64,
+    timers: BTreeMap<LeaseId, Timer>,
+    /// When each lease expires.
+    deadlines: BTreeSet<(u64, LeaseId)>,
+    /// When each deadline that is not in the log is due for a checkpoint.
+    unlogged: BTreeSet<(u64, LeaseId)>,
 }
 
-/// A lease, and its time on the clock of this node.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     granted: LogIndex,
     ttl_ms: u64,
-    /// It ends then.
-    until_ms: u64,
-    /// When it is in the agenda. `None`: the entry that ends it is in the log.
-    next_ms: Option<u64>,
-    /// From this entry on, the log says that the whole time is left.
-    whole_from: LogIndex,
+    deadline_ms: u64,
+    /// `None`: the deadline is in the log.
+    unlogged: Option<Unlogged>,
+}
+
+/// The state of a deadline that only this leader has.
+#[derive(Clone, Copy, Debug)]
+struct Unlogged {
+    /// From this entry on, the log has no deadline for the lease.
+    since: LogIndex,
+    /// When to checkpoint the deadline.
+    due_ms: u64,
 }
 
 impl Tenure {
-    fn look_at(&mut self, id: LeaseId, timer: Timer) {
-        self.forget(id);
-        self.leases.insert(id, timer);
-        self.agenda.extend(timer.next_ms.map(|next_ms| (next_ms, id)));
-    }
-
-    fn forget(&mut self, id: LeaseId) {
-        if let Some(Timer { next_ms: Some(next_ms), .. }) = self.leases.remove(&id) {
-            self.agenda.remove(&(next_ms, id));
+    /// Resumes the clock and the timers from the store.
+    fn resume(term: Term, store: &Store, node_ms: u64, config: &NodeConfig) -> Self {
+        // A checkpoint at 0 would be a renewal.
+        let now_ms = store.lease_clock_ms().max(1);
+        let timers = store.leases_after(LeaseId::NONE).map(|(id, lease)| {
+            mark!(LeaseTakenOver);
+            let unlogged =
+                (!lease.is_checkpointed()).then_some(Unlogged { since: LogIndex::ZERO, due_ms: now_ms });
+            let from_ms = if unlogged.is_some() { now_ms } else { lease.measured_at_ms };
+            let deadline_ms = deadline_ms(from_ms, lease.left_ms, config);
+            (id, Timer { granted: lease.granted, ttl_ms: lease.ttl_ms, deadline_ms, unlogged })
+        });
+        let timers: BTreeMap<_, _> = timers.collect();
+        Self {
+            term,
+            resumed_ms: now_ms,
+            resumed_node_ms: node_ms,
+            now_ms,
+            logged_ms: now_ms,
+            deadlines: timers.iter().map(|(id, timer)| (timer.deadline_ms, *id)).collect(),
+            unlogged: timers.iter().filter_map(|(id, timer)| Some((timer.unlogged?.due_ms, *id))).collect(),
+            timers,
         }
     }
 
-    /// The leases to look at by now.
-    fn due(&self, now_ms: u64) -> impl Iterator<Item = (LeaseId, Timer)> {
-        let due = self.agenda.iter().take_while(move |(next_ms, _)| *next_ms <= now_ms);
-        due.map(|(_, id)| (*id, self.leases[id]))
+    /// Gives a lease a full TTL. From entry `since` on, the log has no deadline for it.
+    fn restart(&mut self, id: LeaseId, granted: LogIndex, ttl_ms: u64, since: LogIndex, config: &NodeConfig) {
+        // Clients send a keep-alive after a third of the TTL, so a live holder causes at most one checkpoint in five minutes.
+        let due_ms = self.now_ms.saturating_add((ttl_ms / 2).min(MAX_UNLOGGED_MS));
+        let unlogged = Some(Unlogged { since, due_ms });
+        let deadline_ms = deadline_ms(self.now_ms, ttl_ms, config);
+        self.insert(id, Timer { granted, ttl_ms, deadline_ms, unlogged });
+    }
+
+    /// For how long the holder may still rely on a lease. A deadline computed from this is never before the timer's.
+    fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
+        relied_on_ms(timer.deadline_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
+    }
+
+    fn insert(&mut self, id: LeaseId, timer: Timer) {
+        self.remove(id);
+        self.timers.insert(id, timer);
+        self.deadlines.insert((timer.deadline_ms, id));
+        self.unlogged.extend(timer.unlogged.map(|unlogged| (unlogged.due_ms, id)));
+    }
+
+    fn remove(&mut self, id: LeaseId) {
+        let Some(timer) = self.timers.remove(&id) else { return };
+        self.deadlines.remove(&(timer.deadline_ms, id));
+        if let Some(unlogged) = timer.unlogged {
+            self.unlogged.remove(&(unlogged.due_ms, id));
+        }
+    }
+
+    /// A checkpoint with the deadlines that are due by `due_ms`. If there are none, a checkpoint of the clock alone, provided
+    /// that the log has a deadline and its clock is more than `max_lag_ms` behind.
+    fn checkpoint(&self, due_ms: u64, max_lag_ms: u64, limits: &Limits) -> Option<Checkpoint> {
+        let remaining = |lease| {
+            let timer = self.timers[&lease];
+            RemainingTtl { lease, granted: timer.granted, left_ms: self.left_ms(timer, limits) }
+        };
+        let leases: Vec<_> = due_by(&self.unlogged, due_ms).take(MAX_PER_TICK).map(remaining).collect();
+        let lags = self.unlogged.len() < self.timers.len() && self.now_ms - self.logged_ms > max_lag_ms;
+        (lags || !leases.is_empty()).then_some(Checkpoint { clock_ms: self.now_ms, leases })
     }
 }
 
@@ -93,21 +167,25 @@ impl Tenure {
 pub(crate) enum LeaseAnswer {
     /// Respond with its time; `None`: it has ended, or was never granted.
     Time(Option<LeaseTime>),
-    /// The next leader would give it less than its whole time. Propose this, so that the log says otherwise, and call
-    /// [`LeaseClock::renewed`].
-    Renew(Command),
+    /// The log has a deadline for the lease. Propose this checkpoint, which clears it, and ask again once it is applied.
+    Renew(Checkpoint),
     /// That is proposed already: ask again once this entry is applied.
     After(LogIndex),
 }
 
 impl LeaseClock {
-    /// Time has passed.
-    pub(crate) const fn advance(&mut self, now_ms: u64) {
-        self.now_ms = now_ms;
+    /// Sets the node's time, and advances the lease clock with it.
+    pub(crate) fn advance(&mut self, node_ms: u64, config: &NodeConfig) {
+        self.node_ms = node_ms;
+        if let Some(tenure) = &mut self.tenure {
+            // The first tick may come at once. Counting it would put the clock ahead by a tick in every term.
+            let led_ms = (node_ms - tenure.resumed_node_ms).saturating_sub(config.tick_ms);
+            tenure.now_ms = tenure.resumed_ms.saturating_add(led_ms);
+        }
     }
 
-    /// Begins or ends to measure the leases, and returns whether this node does: it leads, and knows everything that
-    /// earlier leaders have committed. The methods that return leases or commands need that.
+    /// Starts or stops the timers, and returns whether they run: this node leads, and has applied everything that earlier
+    /// leaders committed. The methods that return leases or commands require that.
     pub(crate) fn follow_role(&mut self, raft: &Raft, applier: &Applier, config: &NodeConfig) -> bool {
         let (term, store) = (raft.term(), applier.store());
         let applied_own = raft.is_leader() && raft.term_at(store.applied()) == Ok(term);
@@ -116,26 +194,20 @@ impl LeaseClock {
             return false;
         }
         if self.tenure.as_ref().is_none_or(|tenure| tenure.term != term) {
-            self.tenure = Some(Tenure { term, leases: BTreeMap::new(), agenda: BTreeSet::new() });
-            for (id, lease) in store.leases_after(LeaseId::NONE) {
-                mark!(LeaseTakenOver);
-                self.begin(id, lease, config);
-            }
+            self.tenure = Some(Tenure::resume(term, store, self.node_ms, config));
         }
         true
     }
 
     /// A command was applied to this store.
     pub(crate) fn applied(&mut self, effect: &Effect, store: &Store, config: &NodeConfig) {
-        match effect {
-            Effect::Granted { lease } => {
-                self.begin(*lease, store.lease(*lease).expect("it was just granted"), config)
+        let Some(tenure) = &mut self.tenure else { return };
+        match *effect {
+            Effect::Granted { lease: id } => {
+                let lease = store.lease(id).expect("it was just granted");
+                tenure.restart(id, lease.granted, lease.ttl_ms, lease.granted, config);
             }
-            Effect::Revoked { lease, .. } => {
-                if let Some(tenure) = &mut self.tenure {
-                    tenure.forget(*lease);
-                }
-            }
+            Effect::Revoked { lease, .. } => tenure.remove(lease),
             _ => {}
         }
     }
@@ -143,8 +215,8 @@ impl LeaseClock {
     /// The leases whose time is over, as many as a tick ends. A lease lives on while a keep-alive waits for its
     /// confirmation: if this node was busy, the keep-alive may have come in time.
     pub(crate) fn expired(&self, pending: &Pending) -> Vec<LeaseId> {
-        let over = self.tenure().due(self.now_ms).filter(|(_, timer)| timer.until_ms <= self.now_ms);
-        let mut over = over.map(|(id, _)| id).peekable();
+        let tenure = self.tenure();
+        let mut over = due_by(&tenure.deadlines, tenure.now_ms).peekable();
         if over.peek().is_none() {
             return Vec::new();
         }
@@ -154,47 +226,40 @@ impl LeaseClock {
 
     /// The command that ends a lease.
     pub(crate) fn revocation(&self, lease: LeaseId) -> Command {
-        Command::Revoke { lease, granted: Some(self.timer(lease).granted) }
+        Command::Revoke { lease, granted: Some(self.tenure().timers[&lease].granted) }
     }
 
     /// The [revocation](Self::revocation) of this lease is in the log.
     pub(crate) fn revoked(&mut self, id: LeaseId) {
         mark!(LeaseEnded);
-        self.set_timer(id, Timer { next_ms: None, ..self.timer(id) });
+        self.tenure_mut().remove(id);
     }
 
-    /// The leases that nobody has kept alive for a while, as many as a tick notes in the log.
-    pub(crate) fn idle(&self) -> Vec<LeaseId> {
-        let due = self.tenure().due(self.now_ms).filter(|(_, timer)| timer.until_ms > self.now_ms);
-        due.map(|(id, _)| id).take(MAX_PER_TICK).collect()
+    /// The checkpoint that is due in this tick, if any.
+    pub(crate) fn due_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
+        let tenure = self.tenure();
+        let max_lag_ms = ((tenure.now_ms - tenure.resumed_ms) / UNLOGGED_TERM_PARTS).min(MAX_UNLOGGED_MS);
+        tenure.checkpoint(tenure.now_ms, max_lag_ms, limits)
     }
 
-    /// The leases to which the next leader would give noticeably more time than they have left.
-    pub(crate) fn aged(&self, store: &Store, limits: &Limits) -> Vec<LeaseId> {
-        let is_older = |(id, timer): &(&LeaseId, &Timer)| {
-            let left_ms = relied_on_ms(timer.until_ms.saturating_sub(self.now_ms), limits);
-            let noted_ms = store.lease(**id).map_or(0, |known| known.left_ms);
-            timer.next_ms.is_some() && noted_ms.saturating_sub(left_ms) >= timer.ttl_ms / NOTICEABLE_SHARE
-        };
-        self.tenure().leases.iter().filter(is_older).map(|(id, _)| *id).collect()
+    /// The next checkpoint of anything that the log lacks, due or not.
+    pub(crate) fn final_checkpoint(&self, limits: &Limits) -> Option<Checkpoint> {
+        self.tenure().checkpoint(u64::MAX, 0, limits)
     }
 
-    /// The command that notes in the log how much is left of these leases.
-    pub(crate) fn checkpoint(&self, leases: &[LeaseId], limits: &Limits) -> Command {
-        let checkpoint = |&lease: &LeaseId| {
-            let timer = self.timer(lease);
-            Checkpoint { lease, granted: timer.granted, left_ms: self.left_ms(timer, limits) }
-        };
-        Command::Checkpoint(leases.iter().map(checkpoint).collect())
-    }
-
-    /// The [checkpoint](Self::checkpoint) of these leases is in the log.
-    pub(crate) fn checkpointed(&mut self, leases: &[LeaseId], limits: &Limits) {
-        mark!(LeaseNoted);
-        for &id in leases {
-            let timer = self.timer(id);
-            let next_ms = timer.until_ms.min(self.now_ms + checkpoint_gap_ms(timer.ttl_ms, limits).max(1));
-            self.set_timer(id, Timer { next_ms: Some(next_ms), whole_from: NEVER, ..timer });
+    /// This checkpoint is in the log, at this index.
+    pub(crate) fn checkpointed(&mut self, checkpoint: &Checkpoint, index: LogIndex, config: &NodeConfig) {
+        let tenure = self.tenure_mut();
+        tenure.logged_ms = tenure.logged_ms.max(checkpoint.clock_ms);
+        for &RemainingTtl { lease, granted, .. } in &checkpoint.leases {
+            let timer = tenure.timers[&lease];
+            if checkpoint.is_renewal() {
+                mark!(LeaseRenoted);
+                tenure.restart(lease, granted, timer.ttl_ms, index, config);
+            } else {
+                mark!(LeaseNoted);
+                tenure.insert(lease, Timer { unlogged: None, ..timer });
+            }
         }
     }
 
@@ -207,71 +272,47 @@ impl LeaseClock {
         applied: LogIndex,
         config: &NodeConfig,
     ) -> LeaseAnswer {
-        // A lease whose end is in the log already has ended for its holder.
-        let timer = self.tenure().leases.get(&id).copied().filter(|timer| timer.next_ms.is_some());
-        let Some(timer) = timer else { return LeaseAnswer::Time(None) };
-        let Timer { granted, ttl_ms, whole_from, .. } = timer;
+        let tenure = self.tenure_mut();
+        let Some(timer @ Timer { granted, ttl_ms, unlogged, .. }) = tenure.timers.get(&id).copied() else {
+            return LeaseAnswer::Time(None);
+        };
         if !keeps_alive {
-            LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: self.left_ms(timer, &config.limits) }))
-        } else if whole_from <= applied {
-            self.begin(id, &Lease { granted, ttl_ms, left_ms: ttl_ms, ..Lease::default() }, config);
-            LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: ttl_ms }))
-        } else if whole_from == NEVER {
-            LeaseAnswer::Renew(Command::Checkpoint(vec![Checkpoint { lease: id, granted, left_ms: ttl_ms }]))
-        } else {
-            LeaseAnswer::After(whole_from)
+            let left_ms = tenure.left_ms(timer, &config.limits);
+            return LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms }));
+        }
+        match unlogged {
+            Some(Unlogged { since, .. }) if since <= applied => {
+                tenure.restart(id, granted, ttl_ms, since, config);
+                LeaseAnswer::Time(Some(LeaseTime { ttl_ms, left_ms: ttl_ms }))
+            }
+            Some(Unlogged { since, .. }) => LeaseAnswer::After(since),
+            None => LeaseAnswer::Renew(Checkpoint::renewal(id, granted, ttl_ms)),
         }
     }
 
-    /// The command of [`LeaseAnswer::Renew`] is in the log, at this index.
-    pub(crate) fn renewed(&mut self, id: LeaseId, index: LogIndex) {
-        mark!(LeaseRenoted);
-        self.set_timer(id, Timer { whole_from: index, ..self.timer(id) });
-    }
-
-    /// A lease of the map begins to be measured, or is kept alive.
-    fn begin(&mut self, id: LeaseId, lease: &Lease, config: &NodeConfig) {
-        let (now_ms, limits) = (self.now_ms, &config.limits);
-        let Some(tenure) = &mut self.tenure else { return };
-        // The first tick may come at once.
-        let until_ms = now_ms.saturating_add(kept_ms(lease.left_ms, limits)).saturating_add(config.tick_ms);
-        let Lease { granted, ttl_ms, left_ms, .. } = *lease;
-        let whole_from = if left_ms == ttl_ms { LogIndex::ZERO } else { NEVER };
-        let next_ms = Some(until_ms.min(now_ms + checkpoint_gap_ms(ttl_ms, limits)));
-        tenure.look_at(id, Timer { granted, ttl_ms, until_ms, next_ms, whole_from });
-    }
-
-    /// For how long the holder may still rely on a lease.
-    fn left_ms(&self, timer: Timer, limits: &Limits) -> u64 {
-        relied_on_ms(timer.until_ms.saturating_sub(self.now_ms), limits).min(timer.ttl_ms)
-    }
-
     fn tenure(&self) -> &Tenure {
-        self.tenure.as_ref().expect("this node measures the leases")
+        self.tenure.as_ref().expect("this node runs the lease timers")
     }
 
-    fn timer(&self, id: LeaseId) -> Timer {
-        self.tenure().leases[&id]
-    }
-
-    fn set_timer(&mut self, id: LeaseId, timer: Timer) {
-        self.tenure.as_mut().expect("this node measures the leases").look_at(id, timer);
+    fn tenure_mut(&mut self) -> &mut Tenure {
+        self.tenure.as_mut().expect("this node runs the lease timers")
     }
 }
 
-/// For how long a leader keeps a lease whose holder may rely on it for `ms`.
-fn kept_ms(ms: u64, limits: &Limits) -> u64 {
-    let percent = u128::from(100 + limits.clock_drift_percent);
-    u64::try_from((u128::from(ms) * percent).div_ceil(100)).unwrap_or(u64::MAX)
+/// The leases whose time in `schedule` is at most `until_ms`, earliest first.
+fn due_by(schedule: &BTreeSet<(u64, LeaseId)>, until_ms: u64) -> impl Iterator<Item = LeaseId> {
+    schedule.iter().take_while(move |(at_ms, _)| *at_ms <= until_ms).map(|(_, id)| *id)
 }
 
-/// The inverse: a leader that keeps a lease for the time returned does not end it earlier.
+/// The deadline of a lease that has `left_ms` at `now_ms`. It allows for clock drift, and for a next tick that comes at once.
+fn deadline_ms(now_ms: u64, left_ms: u64, config: &NodeConfig) -> u64 {
+    let percent = u128::from(100 + config.limits.clock_drift_percent);
+    let kept_ms = u64::try_from((u128::from(left_ms) * percent).div_ceil(100)).unwrap_or(u64::MAX);
+    now_ms.saturating_add(kept_ms).saturating_add(config.tick_ms)
+}
+
+/// For how long a holder may rely on a lease that the leader keeps for `kept_ms`.
 fn relied_on_ms(kept_ms: u64, limits: &Limits) -> u64 {
     let percent = u128::from(100 + limits.clock_drift_percent);
     u64::try_from((u128::from(kept_ms) * 100).div_ceil(percent)).expect("it is less")
-}
-
-/// How long nobody must have kept a lease alive until what is left of it is noted.
-fn checkpoint_gap_ms(ttl_ms: u64, limits: &Limits) -> u64 {
-    (ttl_ms / 2).min(limits.max_checkpoint_gap_ms)
 }

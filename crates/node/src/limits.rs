@@ -110,11 +110,6 @@ pub struct Limits {
     ///
     /// 1: clocks differ by less than a tenth of that, even if one is being set right while it runs.
     pub clock_drift_percent: u64,
-    /// Once nobody has kept a lease alive for this long, or for half of its time if that is shorter, the log notes how much
-    /// of it is left, and so on. Milliseconds.
-    ///
-    /// Five minutes: a cluster that changes its leader more often keeps long leases for longer.
-    pub max_checkpoint_gap_ms: u64,
 }
 
 impl Default for Limits {
@@ -148,7 +143,6 @@ impl Default for Limits {
             promote_after_ms: 2_000,
             deletions_age_ms: 7 * 24 * 3_600_000,
             clock_drift_percent: 1,
-            max_checkpoint_gap_ms: 300_000,
         }
     }
 }

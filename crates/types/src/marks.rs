@@ -107,10 +107,10 @@ marks! {
     WatchStartedOver: "a watch starts over, because deletions are forgotten that it has not heard of",
     DeletionsForgotten: "an entry makes all nodes forget old deletions",
     RequestRepeated: "a request comes again, and gets the response of the first one",
-    LeaseTakenOver: "a new leader gives a lease its time anew",
+    LeaseTakenOver: "a new leader resumes the timer of a lease",
     LeaseEnded: "a leader ends a lease whose time is over",
-    LeaseNoted: "a leader notes in the log how much is left of a lease",
-    LeaseRenoted: "a keep-alive waits until the log says that the whole time is left",
+    LeaseNoted: "a leader checkpoints the deadline of a lease",
+    LeaseRenoted: "a keep-alive waits until an entry has cleared the deadline of its lease",
     // Requests.
     ReadBeforeFirst: "a read waits for the commit of the leader's first own entry",
     ReadLost: "a read index is lost with its leader",

@@ -11,6 +11,7 @@ mod effects;
 mod faults;
 mod files;
 mod joins;
+mod leases;
 mod links;
 mod machines;
 mod members;

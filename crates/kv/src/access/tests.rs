@@ -390,8 +390,8 @@ fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
     let lease = LeaseId::new(1);
     with_a_lease(&mut bench, lease);
     let granted = bench.store.lease(lease).unwrap().granted;
-    let checkpoint = crate::Checkpoint { lease, granted, left_ms: 0 };
-    assert_eq!(bench.run(&Command::Checkpoint(vec![checkpoint])), Effect::Noted);
+    let leases = vec![crate::RemainingTtl { lease, granted, left_ms: 0 }];
+    assert_eq!(bench.run(&Command::Checkpoint(crate::Checkpoint { clock_ms: 0, leases })), Effect::Noted);
     let mut lines = Vec::new();
     bench.store.lines().next(&mut lines);
     let line = format!(",\"ttl_ms\":1,\"left_ms\":0,\"owner\":{}}}", owner_id("app"));

@@ -121,7 +121,9 @@ fn what_pushes_out_no_deletion_is_no_long_work() {
     let only = |operation| Command::Txn(Txn { success: vec![operation], ..Txn::default() });
     apply(&mut store, &only(Op::DeleteRange { range: KeyRange::default(), prev_kv: false }));
     let delete = Command::Delete { key: "x".into(), if_mod_revision: None };
-    for command in [Command::Checkpoint(Vec::new()), only(Op::Get { key: "x".into() }), delete] {
+    for command in
+        [Command::Checkpoint(crate::Checkpoint::default()), only(Op::Get { key: "x".into() }), delete]
+    {
         assert!(!store.is_long(&command.encode(), 5000), "{command:?}");
     }
 }

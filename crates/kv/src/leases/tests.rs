@@ -1,9 +1,9 @@
 use bytes::Bytes;
-use lograft_types::level;
+use lograft_types::{LogIndex, level};
 use proptest::prelude::*;
 
 use super::*;
-use crate::lease::{Attachment, Checkpoint};
+use crate::lease::{Attachment, Checkpoint, RemainingTtl};
 use crate::testing::history;
 use crate::{
     Command, Compare, CompareTarget, Effect, LineError, Op, OpEffect, Operand, Ordering, Outcome, Refusal,
@@ -149,6 +149,11 @@ fn pitfall_57_a_late_write_is_refused_by_the_state_machine() {
     assert_eq!(effect(&mut store, &compared), Effect::Txn(failed));
 }
 
+fn checkpoint(granted: LogIndex) -> Command {
+    let leases = vec![RemainingTtl { lease: LEASE, granted, left_ms: 5000 }];
+    Command::Checkpoint(Checkpoint { clock_ms: 2000, leases })
+}
+
 #[test]
 fn what_a_leader_says_of_a_lease_does_not_touch_a_later_one_with_the_same_id() {
     let mut store = store();
@@ -157,12 +162,20 @@ fn what_a_leader_says_of_a_lease_does_not_touch_a_later_one_with_the_same_id() {
     run(&mut store, &grant(LEASE));
     let late = Command::Revoke { lease: LEASE, granted: Some(granted) };
     assert_eq!(effect(&mut store, &late), Effect::Refused(Refusal::NoLease(LEASE)));
-    let checkpoint = |granted| Command::Checkpoint(vec![Checkpoint { lease: LEASE, granted, left_ms: 5000 }]);
     run(&mut store, &checkpoint(granted));
     let lease = store.lease(LEASE).expect("it exists").clone();
-    assert_eq!((lease.ttl_ms, lease.left_ms), (10_000, 10_000));
+    assert_eq!((lease.ttl_ms, lease.is_checkpointed()), (10_000, false));
     run(&mut store, &checkpoint(lease.granted));
-    assert_eq!(store.lease(LEASE), Some(&Lease { left_ms: 5000, ..lease }));
+    assert_eq!(store.lease(LEASE), Some(&Lease { left_ms: 5000, measured_at_ms: 2000, ..lease }));
+}
+
+#[test]
+fn a_renewal_clears_the_deadline_and_leaves_the_clock() {
+    let mut store = store();
+    let lease = store.lease(LEASE).expect("it exists").clone();
+    run(&mut store, &checkpoint(lease.granted));
+    run(&mut store, &Command::Checkpoint(Checkpoint::renewal(LEASE, lease.granted, lease.ttl_ms)));
+    assert_eq!((store.lease(LEASE), store.lease_clock_ms()), (Some(&lease), 2000));
 }
 
 #[test]
@@ -189,10 +202,12 @@ fn all_lines(store: &Store) -> String {
 fn leases_have_lines_between_the_deletions_and_the_keys() {
     let mut store = store();
     run(&mut store, &Command::Delete { key: bytes("b"), if_mod_revision: None });
+    run(&mut store, &checkpoint(LogIndex::new(1)));
     let expected = concat!(
         "{\"forgotten\":1}\n",
         "{\"deleted\":\"b\",\"revision\":5}\n",
-        "{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":10000}\n",
+        "{\"lease_clock_ms\":2000}\n",
+        "{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
         "{\"key\":\"a\",\"value\":\"1\",\"create_revision\":2,\"mod_revision\":2,\"version\":1,\"lease\":7}\n",
         "{\"key\":\"c\",\"value\":\"plain\",\"create_revision\":4,\"mod_revision\":4,\"version\":1}\n",
     );
@@ -202,9 +217,17 @@ fn leases_have_lines_between_the_deletions_and_the_keys() {
         Store::assemble([block], store.applied(), store.revision())
     };
     assert_eq!(read(expected).map(|read| read.state_hash()), Ok(store.state_hash()));
-    let without = expected.replace("{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":10000}\n", "");
+    let without = expected.replace(
+        "{\"lease\":7,\"granted\":1,\"ttl_ms\":10000,\"left_ms\":5000,\"measured_at_ms\":2000}\n",
+        "",
+    );
     assert_eq!(read(&without), Err(LineError::NoLease { lease: LEASE }));
-    for (from, to) in [("\"left_ms\":10000", "\"left_ms\":10001"), ("{\"lease\":7", "{\"lease\":0")] {
+    for (from, to) in [
+        (":5000", ":10001"),
+        ("at_ms\":2000", "at_ms\":0"),
+        ("clock_ms\":2000", "clock_ms\":0"),
+        ("{\"lease\":7", "{\"lease\":0"),
+    ] {
         assert!(matches!(read(&expected.replace(from, to)), Err(LineError::Malformed { .. })), "{to}");
     }
 }

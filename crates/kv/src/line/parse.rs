@@ -1,5 +1,6 @@
 //! How a line is read.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -146,6 +147,7 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
         Some("deleted" | "deleted64") => parse_deletion(line),
         Some("access") => parse_access(line),
         Some("forgotten") => parse_forgotten(line),
+        Some("lease_clock_ms") => parse_lease_clock(line),
         Some("lease") => parse_lease(line),
         Some("forgotten_requests") => parse_forgotten_requests(line),
         Some("request") => parse_json(line).map(Line::Request),
@@ -198,11 +200,19 @@ struct RawPair<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
+struct RawLeaseClock {
+    lease_clock_ms: NonZeroU64,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct RawLease {
     lease: LeaseId,
     granted: LogIndex,
     ttl_ms: u64,
     left_ms: u64,
+    #[serde(default)]
+    measured_at_ms: u64,
     #[serde(default)]
     owner: u64,
     label: Option<Label>,
@@ -296,12 +306,20 @@ fn parse_deletion(line: &[u8]) -> Result<OwnedLine, String> {
     Ok(Line::Deletion(key_of("deleted", raw.deleted, raw.deleted64)?, raw.revision))
 }
 
+fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawLeaseClock = parse_json(line)?;
+    Ok(Line::LeaseClock(raw.lease_clock_ms.get()))
+}
+
 fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
-    let RawLease { lease, granted, ttl_ms, left_ms, owner, label } = parse_json(line)?;
+    let RawLease { lease, granted, ttl_ms, left_ms, measured_at_ms, owner, label } = parse_json(line)?;
     if lease == LeaseId::NONE || left_ms > ttl_ms {
         return Err("a lease that nobody grants".to_owned());
     }
-    Ok(Line::Lease(lease, Lease { granted, ttl_ms, left_ms, owner, label: label.map(Arc::new) }))
+    Ok(Line::Lease(
+        lease,
+        Lease { granted, ttl_ms, left_ms, measured_at_ms, owner, label: label.map(Arc::new) },
+    ))
 }
 
 fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {

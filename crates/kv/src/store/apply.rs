@@ -147,21 +147,15 @@ impl Store {
                     let is_owned = self.has_owners() && self.guard().is_some();
                     let owner = user.filter(|_| is_owned).map_or(0, owner_id);
                     let label = label.map(Arc::new);
-                    let granted = Lease { granted: index, ttl_ms, left_ms: ttl_ms, owner, label };
+                    let granted =
+                        Lease { granted: index, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label };
                     self.leases.put(lease, granted);
                     Effect::Granted { lease }
                 }
             }
             Command::Revoke { lease, granted } => self.revoke(lease, granted, next),
-            Command::Checkpoint(checkpoints) => {
-                for checkpoint in checkpoints {
-                    if let Some(lease) = self.lease(checkpoint.lease).cloned()
-                        && lease.granted == checkpoint.granted
-                    {
-                        let left_ms = checkpoint.left_ms.min(lease.ttl_ms);
-                        self.leases.put(checkpoint.lease, Lease { left_ms, ..lease });
-                    }
-                }
+            Command::Checkpoint(checkpoint) => {
+                self.leases.checkpoint(&checkpoint);
                 Effect::Noted
             }
             Command::Access(change) => match self.guard.changed(&change) {

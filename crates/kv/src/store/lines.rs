@@ -3,15 +3,17 @@
 //! ```text
 //! {"forgotten":3}
 //! {"deleted":"farewell","revision":5}
-//! {"lease":7,"granted":12,"ttl_ms":10000,"left_ms":5000,"owner":1205…,"label":{"name":"cleanup","since_s":17…}}
+//! {"lease_clock_ms":2000}
+//! {"lease":7,"granted":12,"ttl_ms":10000,"left_ms":5000,"measured_at_ms":1500,"owner":1205…,"label":{"name":…}}
 //! {"forgotten_requests":2}
 //! {"request":"3f1a…","index":14,"digest":1205…,"revision":4}
 //! {"key":"greeting","value":"hello","create_revision":2,"mod_revision":3,"version":2}
 //! {"key64":"/wA=","value":"","create_revision":4,"mod_revision":4,"version":1,"lease":7}
 //! ```
 //!
-//! - The remembered deletions come first, then the leases, then the requests that may come again, then the keys, each in
-//!   strictly rising order. The first line says up to which revision deletions are forgotten. A store that remembers none
+//! - The remembered deletions come first, then the lease clock unless it is 0, then the leases, then the requests that may
+//!   come again, then the keys, each in strictly rising order.
+//!   The first line says up to which revision deletions are forgotten. A store that remembers none
 //!   has neither. Requests are forgotten in the same way. A key without a lease names none, and a lease without an owner
 //!   neither.
 //! - The lines depend only on the state: it has the same lines on every node, whatever entries led to it. So the reader
@@ -87,6 +89,7 @@ impl StoreLines {
             Some(Place::Deletion(key)) => {
                 (Some(Bound::Excluded(&**key)), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
+            Some(Place::LeaseClock) => (None, Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded),
             Some(Place::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
             Some(Place::ForgottenRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
             Some(Place::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
@@ -97,6 +100,8 @@ impl StoreLines {
         let forgotten = deletions.forgotten().filter(|_| is_before_deletions).map(Line::Forgotten);
         let deleted = deletion.into_iter().flat_map(|after| deletions.range_from(after));
         let deleted = deleted.map(|(key, revision)| Line::Deletion(key, revision));
+        let has_clock = leases.clock_ms() > 0 && last.is_none_or(|last| *last < Place::LeaseClock);
+        let clock = has_clock.then_some(Line::LeaseClock(leases.clock_ms()));
         let leases = lease.into_iter().flat_map(|after| leases.after(after));
         let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
         let is_to_come = move |user| last.is_none_or(|last| *last < Place::ForgottenRequests(user));
@@ -110,6 +115,7 @@ impl StoreLines {
             .into_iter()
             .chain(forgotten)
             .chain(deleted)
+            .chain(clock)
             .chain(leases)
             .chain(forgotten_requests)
             .chain(requests)
@@ -312,6 +318,7 @@ impl StoreCheck {
                 store.deletions.remember(&key, revision);
                 self.deletions += 1;
             }
+            Line::LeaseClock(clock_ms) => store.leases.set_clock(clock_ms),
             Line::Lease(id, lease) => store.leases.put(id, lease),
             Line::ForgottenRequests(user, through) => store.requests.set_forgotten(user, through),
             Line::Request(done) => {

@@ -31,7 +31,9 @@ impl Store {
                 format!("{{\"access\":{}}}\n", serde_json::to_string(access).unwrap()).as_bytes(),
             )
         });
-        let hashes = pairs.chain(guard).chain(deletions).chain(leases).chain(requests);
+        let clock = Some(self.lease_clock_ms()).filter(|ms| *ms > 0);
+        let clock = clock.map(|ms| XxHash3_128::oneshot(format!("{{\"lease_clock_ms\":{ms}}}\n").as_bytes()));
+        let hashes = pairs.chain(guard).chain(deletions).chain(clock).chain(leases).chain(requests);
         let hashes = hashes.chain(self.forgotten().map(forgotten_hash));
         state_hash(hashes.fold(0, u128::wrapping_add), self.revision())
     }
@@ -55,6 +57,7 @@ impl Store {
 pub(crate) struct Model {
     map: BTreeMap<Bytes, VersionedValue>,
     leases: BTreeMap<LeaseId, Lease>,
+    lease_clock_ms: u64,
     /// Each with its user and id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
     pub(crate) feature_level: u32,
@@ -182,7 +185,10 @@ impl Model {
                 let is_owned = self.feature_level >= level::OWNER && self.guard.access().enabled;
                 let owner = if is_owned { user.map_or(0, owner_id) } else { 0 };
                 let label = label.clone().map(Arc::new);
-                self.leases.insert(lease, Lease { granted, ttl_ms, left_ms: ttl_ms, owner, label });
+                self.leases.insert(
+                    lease,
+                    Lease { granted, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label },
+                );
                 Effect::Granted { lease }
             }
             &Command::Revoke { lease, granted } => {
@@ -196,11 +202,13 @@ impl Model {
                     Effect::Revoked { lease, deleted: gone }
                 }
             }
-            Command::Checkpoint(checkpoints) => {
-                for checkpoint in checkpoints {
-                    let found = self.leases.get_mut(&checkpoint.lease);
-                    if let Some(found) = found.filter(|found| found.granted == checkpoint.granted) {
-                        found.left_ms = checkpoint.left_ms.min(found.ttl_ms);
+            Command::Checkpoint(checkpoint) => {
+                self.lease_clock_ms = self.lease_clock_ms.max(checkpoint.clock_ms);
+                for remaining in &checkpoint.leases {
+                    let found = self.leases.get_mut(&remaining.lease);
+                    if let Some(found) = found.filter(|found| found.granted == remaining.granted) {
+                        found.left_ms = remaining.left_ms.min(found.ttl_ms);
+                        found.measured_at_ms = checkpoint.clock_ms;
                     }
                 }
                 Effect::Noted
@@ -334,6 +342,7 @@ impl Model {
         let keys =
             |id| self.map.iter().filter(move |(_, stored)| stored.lease == id).map(|(key, _)| &key[..]);
         leases.eq(self.leases.iter().map(|(id, lease)| (*id, lease)))
+            && self.lease_clock_ms == store.lease_clock_ms()
             && self.leases.keys().all(|id| store.attached_keys(*id).eq(keys(*id)))
     }
 

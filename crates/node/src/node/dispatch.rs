@@ -267,8 +267,12 @@ impl Node {
         for command in commands {
             let payload = command.encode();
             let cost = credit::cost(EntryKind::Normal, &payload);
-            // The end of a lease makes room. Without its new revision, a restored cluster does not begin.
-            let is_free = takes_commands || command.only_deletes() || matches!(command, Command::Bump { .. });
+            // The end of a lease makes room. Without its new revision, a restored cluster does not begin. A renewal
+            // takes the place of the revocation that would follow without it, and a full disk logs no new deadline.
+            let is_free = takes_commands
+                || command.only_deletes()
+                || matches!(command, Command::Bump { .. })
+                || matches!(&command, Command::Checkpoint(checkpoint) if checkpoint.is_renewal());
             if !is_free || self.credit.admit(cost, left_bytes) != Admission::Now {
                 break;
             }

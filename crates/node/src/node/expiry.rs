@@ -1,19 +1,20 @@
-//! Proposes the entries that time makes due: the end of a lease, a note of how much is left of one, the end of old
-//! deletions. Answers requests for leases.
+//! Proposes the entries that time makes due: lease revocations, lease checkpoints, and the expiry of old
+//! tombstones. Answers requests for leases.
 
 use std::collections::BTreeSet;
 
-use lograft_types::LeaseId;
+use lograft_kv::{Checkpoint, Command};
+use lograft_types::LogIndex;
 
 use super::Node;
 use crate::event::{Effects, ForwardResponse};
-use crate::leases::{LeaseAnswer, MAX_PER_TICK};
+use crate::leases::LeaseAnswer;
 use crate::pending::{Operation, Origin, WaiterId};
 
 impl Node {
-    /// Time has passed: ends the leases whose time is over, and notes what is left of those that nobody keeps alive.
+    /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due.
     pub(super) fn measure_leases(&mut self, effects: &mut Effects) {
-        self.lease_clock.advance(self.pending.now_ms());
+        self.lease_clock.advance(self.pending.now_ms(), &self.config);
         if !self.measures_leases() {
             return;
         }
@@ -21,29 +22,31 @@ impl Node {
         let revocations: Vec<_> = expired.iter().map(|id| self.lease_clock.revocation(*id)).collect();
         let proposed = self.propose_own(revocations, effects);
         expired[..proposed].iter().for_each(|id| self.lease_clock.revoked(*id));
-        self.checkpoint(&self.lease_clock.idle(), effects);
+        if let Some(checkpoint) = self.lease_clock.due_checkpoint(&self.config.limits) {
+            self.checkpoint(&checkpoint, effects);
+        }
     }
 
     fn measures_leases(&mut self) -> bool {
         self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
-    /// Notes in the log how much is left of the leases, before this node hands over in order: the next leader would give them
-    /// their whole time again.
+    /// Checkpoints the clock and all deadlines, as far as the log accepts them, so that a handover extends no lease.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
-        if self.measures_leases() {
-            self.checkpoint(&self.lease_clock.aged(self.store(), &self.config.limits), effects);
-        }
+        while self.measures_leases()
+            && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.limits)
+            && self.checkpoint(&checkpoint, effects).is_some()
+        {}
     }
 
-    /// Notes in the log how much is left of these leases, as far as it has room.
-    fn checkpoint(&mut self, leases: &[LeaseId], effects: &mut Effects) {
-        for leases in leases.chunks(MAX_PER_TICK) {
-            let command = self.lease_clock.checkpoint(leases, &self.config.limits);
-            if self.propose_own([command], effects) == 1 {
-                self.lease_clock.checkpointed(leases, &self.config.limits);
-            }
+    /// Proposes a checkpoint and returns its index; `None` if the log does not accept it now.
+    fn checkpoint(&mut self, checkpoint: &Checkpoint, effects: &mut Effects) -> Option<LogIndex> {
+        let index = self.raft.last().index.next();
+        if self.propose_own([Command::Checkpoint(checkpoint.clone())], effects) == 0 {
+            return None;
         }
+        self.lease_clock.checkpointed(checkpoint, index, &self.config);
+        Some(index)
     }
 
     /// Answers a request for a lease. This node was the leader after the request had arrived, and has applied everything
@@ -64,15 +67,10 @@ impl Node {
         match self.lease_clock.answer(id, keeps_alive, self.applied(), &self.config) {
             LeaseAnswer::Time(time) => self.respond(waiter, Ok(ForwardResponse::Lease(time)), effects),
             LeaseAnswer::After(index) => self.pending.apply_first(BTreeSet::from([waiter]), index),
-            LeaseAnswer::Renew(command) => {
-                let index = self.raft.last().index.next();
-                if self.propose_own([command], effects) == 1 {
-                    self.lease_clock.renewed(id, index);
-                    self.pending.apply_first(BTreeSet::from([waiter]), index);
-                } else {
-                    self.pending.delay(waiter);
-                }
-            }
+            LeaseAnswer::Renew(checkpoint) => match self.checkpoint(&checkpoint, effects) {
+                Some(index) => self.pending.apply_first(BTreeSet::from([waiter]), index),
+                None => self.pending.delay(waiter),
+            },
         }
     }
 

@@ -189,7 +189,7 @@ impl World<'_> {
     }
 
     /// Runs until every client has its response.
-    fn answer_all(&mut self) -> Result<(), Violation> {
+    pub(super) fn answer_all(&mut self) -> Result<(), Violation> {
         while self.clients.waiting() > 0 {
             self.step()?;
         }

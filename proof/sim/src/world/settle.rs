@@ -6,7 +6,6 @@ use lograft_node::{ClientToken, ForwardRequest, Node};
 use lograft_raft::Response;
 
 use super::{Happening, Machine, World};
-use crate::holders::{Holders, MAX_TTL_MS};
 use crate::network::{Body, Packet};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
@@ -59,21 +58,10 @@ impl World<'_> {
         let at = self.timing.pick(&members);
         self.write_through(at)?;
         self.wait_until_settled()?;
-        self.disturb()?;
-        self.wait_until_settled()
-    }
-
-    /// Nobody keeps any lease alive: they all end when their time is over.
-    fn outlive_leases(&mut self) -> Result<(), Violation> {
-        // A slow clock takes up to twice as long, and clocks are assumed to differ.
-        let drift_percent = Holders::clock_drift_percent(&self.scenario);
-        let longest_us = MAX_TTL_MS * 1000 * 2 * (100 + drift_percent) / 100 + 2 * ELECTION_US;
-        let until_us = self.now_us + longest_us;
-        while !self.checks.model.leases().is_empty() {
-            let leases = self.checks.model.leases();
-            ensure!(self.now_us < until_us, "these leases do not end: {leases:?}");
-            self.step()?;
+        if self.mischief.percent(20) {
+            self.expire_a_lease_in_short_terms()?;
         }
+        self.disturb()?;
         self.wait_until_settled()
     }
 

@@ -213,7 +213,7 @@ fn the_state_hash_is_what_the_documentation_says() {
         assert_eq!(hash_of(&lines), hash, "{line}");
     }
     let kinds: BTreeSet<_> = lines.lines().filter_map(|line| line.split('"').nth(1)).collect();
-    assert_eq!(kinds.len(), 8, "{kinds:?}");
+    assert_eq!(kinds.len(), 9, "{kinds:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The time of leases, tick by tick. A tick is 10 ms.
 
 use bytes::Bytes;
-use lograft_kv::{Attachment, Checkpoint, Command, Op, Outcome, Refusal, Txn};
+use lograft_kv::{Attachment, Command, Op, Outcome, Refusal, Txn};
 use lograft_types::LeaseId;
 
 use super::*;
@@ -146,11 +146,11 @@ fn a_keep_alive_that_waits_for_a_busy_leader_saves_its_lease() {
     let mut bench = leader_of_three(300);
     let token = bench.token();
     let keep_alive = Event::Client { token, request: keep_alive(), timeout_ms: 5000 };
-    let writes = bench.writes.len();
     bench.turn([Event::Ticks(40), keep_alive]);
-    assert_eq!(bench.writes.len(), writes, "its end is not proposed");
     bench.acknowledge_heartbeat(N2);
     bench.persist();
+    bench.acknowledge_everything(N2);
+    assert_eq!(lease_time(&bench, token), Some(Some(LeaseTime { ttl_ms: 300, left_ms: 300 })));
     assert!(exists(&bench));
 }
 
@@ -211,26 +211,185 @@ fn a_peers_keep_alive_is_answered_or_turned_away() {
     assert!(matches!(bench.forward_responses[1], (ForwardToken(2), Err(RequestError::NotLeader { .. }))));
 }
 
+/// The time that the next leader would give the lease; `None`: a full TTL.
+fn logged_left_ms(bench: &Bench) -> Option<u64> {
+    let store = bench.node.store();
+    let lease = store.lease(LEASE).expect("it exists");
+    lease.is_checkpointed().then(|| lease.measured_at_ms + lease.left_ms - store.lease_clock_ms())
+}
+
+/// The node restarts from a snapshot of its state, and leads a new term. Uncommitted entries are lost.
+fn restart(bench: &mut Bench) {
+    restart_with(bench, bench.node.store().clone());
+}
+
+/// The node restarts from a snapshot of `store`, and leads a new term.
+fn restart_with(bench: &mut Bench, store: Store) {
+    let (term, membership) = (bench.node.raft().term(), bench.node.memberships.latest().clone());
+    let last = EntryId::new(term, store.applied());
+    let log = RecoveredLog { log_start: last, committed: last.index, ..recovered(term.get(), &[]) };
+    *bench =
+        Bench::started(StartState { store, membership, files: vec![info(last)] }, log, Limits::default());
+    while bench.node.applied() == last.index {
+        pass(bench, 1);
+    }
+}
+
+/// Runs terms of `ticks` each until no lease is left, and returns for how long they served. Stops at `max_ms`.
+fn outlive_in_terms_of(bench: &mut Bench, ticks: u32, max_ms: u64) -> u64 {
+    let mut led_ms = 0;
+    while led_ms < max_ms {
+        restart(bench);
+        for _ in 0..ticks {
+            pass(bench, 1);
+            led_ms += 10;
+            if bench.node.store().lease_count() == 0 {
+                return led_ms;
+            }
+        }
+    }
+    led_ms
+}
+
 #[test]
-fn pitfall_57_what_is_left_of_a_lease_that_nobody_keeps_alive_survives_its_leader() {
+fn an_abandoned_lease_expires_however_short_the_terms_are() {
+    for (ttl_ms, ticks) in [(2_000, 10), (2_000, 30), (2_000, 90), (60_000, 30), (3_600_000, 6_000)] {
+        let led_ms = outlive_in_terms_of(&mut granted(ttl_ms), ticks, 2 * ttl_ms);
+        assert!((ttl_ms * 101 / 100..2 * ttl_ms).contains(&led_ms), "{ttl_ms} ms, {ticks} ticks: {led_ms}");
+    }
+}
+
+#[test]
+fn many_abandoned_leases_expire_in_short_terms_with_one_checkpoint_each() {
+    const LEASES: u64 = 100_000;
+    let mut bench = alone();
+    let mut store = bench.node.store().clone();
+    for id in 1..=LEASES {
+        let grant = Command::Grant { lease: LeaseId::new(id), ttl_ms: 3_000, label: None };
+        store.apply(store.applied().next(), &grant.encode()).expect("a command");
+    }
+    restart_with(&mut bench, store);
+    let (mut terms, mut deadlines) = (0, 0);
+    while bench.node.store().lease_count() > 0 {
+        // 10 terms for the TTL, and 4 each to checkpoint and to revoke that many leases.
+        assert!(terms < 24, "{} leases are left", bench.node.store().lease_count());
+        restart(&mut bench);
+        for _ in 0..30 {
+            bench.room(1 << 30, false);
+            pass(&mut bench, 1);
+        }
+        terms += 1;
+        for entry in bench.writes.iter().flat_map(|write| &write.entries) {
+            if let Ok(Command::Checkpoint(checkpoint)) = Command::decode(&entry.payload) {
+                deadlines += checkpoint.leases.len() as u64;
+            }
+        }
+    }
+    assert_eq!(deadlines, LEASES);
+}
+
+#[test]
+fn a_keep_alive_in_a_short_term_is_good_for_a_full_ttl() {
+    let mut bench = granted(2_000);
+    for _ in 0..20 {
+        restart(&mut bench);
+        pass(&mut bench, 30);
+        assert_eq!(ask(&mut bench, keep_alive()), Some(LeaseTime { ttl_ms: 2_000, left_ms: 2_000 }));
+    }
+    let led_ms = outlive_in_terms_of(&mut bench, 30, 4_000);
+    assert!((2_020..4_000).contains(&led_ms), "{led_ms}");
+}
+
+#[test]
+fn a_live_holder_costs_no_entries_after_its_first_keep_alive_in_a_term() {
+    for ttl_ms in [2_000, 600_000] {
+        let mut bench = granted(ttl_ms);
+        restart(&mut bench);
+        pass(&mut bench, 10);
+        ask(&mut bench, keep_alive()).expect("it lives");
+        let last = bench.node.raft().last();
+        for _ in 0..3 {
+            bench.ticks(u32::try_from(ttl_ms / 3 / 10).expect("a small number"));
+            ask(&mut bench, keep_alive()).expect("it lives");
+        }
+        assert_eq!(bench.node.raft().last(), last, "{ttl_ms} ms");
+    }
+}
+
+#[test]
+fn a_crash_extends_a_long_lease_by_five_minutes_at_most() {
+    const TTL_MS: u64 = 24 * 3_600_000;
+    let mut bench = granted(TTL_MS);
+    for minute in 1..=60 {
+        for _ in 0..200 {
+            bench.turn([Event::Ticks(30)]);
+            bench.persist();
+        }
+        let lost_ms = (logged_left_ms(&bench).unwrap_or(TTL_MS) + minute * 60_000).saturating_sub(TTL_MS);
+        assert!(lost_ms <= 305_000, "{lost_ms} ms after {minute} minutes");
+    }
+}
+
+#[test]
+fn a_checkpoint_without_a_clock_counts_from_the_start_of_the_clock() {
+    for (left_ms, ticks) in [(0, 0), (400, 40)] {
+        let mut bench = granted(1000);
+        let mut store = bench.node.store().clone();
+        let granted = store.lease(LEASE).expect("it exists").granted;
+        let entry = format!(
+            r#"{{"command":"CHECKPOINT","leases":[{{"lease":7,"granted":{granted},"left_ms":{left_ms}}}]}}"#
+        );
+        store.apply(store.applied().next(), &Bytes::from(entry)).expect("a command");
+        restart_with(&mut bench, store);
+        pass(&mut bench, ticks);
+        assert!(exists(&bench));
+        pass(&mut bench, 4);
+        assert!(!exists(&bench));
+    }
+}
+
+/// A new leader checkpoints every lease, so this concerns holders that were never late, too.
+#[test]
+fn a_checkpointed_lease_is_kept_alive_on_a_full_disk() {
     let mut bench = granted(1000);
-    pass(&mut bench, 49);
-    let left_ms = |bench: &Bench| bench.node.store().lease(LEASE).expect("it exists").left_ms;
-    assert_eq!(left_ms(&bench), 1000);
-    pass(&mut bench, 3);
-    let noted_ms = left_ms(&bench);
-    assert!((500..=520).contains(&noted_ms), "{noted_ms}");
-    // Before it is kept alive again, the log says so.
+    restart(&mut bench);
+    pass(&mut bench, 5);
+    assert!(logged_left_ms(&bench).is_some());
+    bench.room(100 << 10, true);
+    let last = bench.node.raft().last();
     let token = bench.ask(keep_alive());
-    assert_eq!(lease_time(&bench, token), None);
+    assert_eq!(bench.node.raft().last().index, last.index.next(), "the renewal is in the log");
     bench.persist();
     assert_eq!(lease_time(&bench, token), Some(Some(LeaseTime { ttl_ms: 1000, left_ms: 1000 })));
-    assert_eq!(left_ms(&bench), 1000);
+}
+
+#[test]
+fn clock_checkpoints_become_rare_as_a_term_ages() {
+    let mut bench = granted(3_600_000);
+    restart(&mut bench);
+    let first = bench.node.applied();
+    pass(&mut bench, 6_000);
+    let entries = bench.node.applied().get() - first.get();
+    assert!(entries <= 30, "{entries} entries in a minute");
+}
+
+#[test]
+fn pitfall_57_an_idle_lease_is_checkpointed_and_a_keep_alive_clears_its_deadline_first() {
+    let mut bench = granted(1000);
+    pass(&mut bench, 49);
+    assert_eq!(logged_left_ms(&bench), None);
+    pass(&mut bench, 3);
+    assert_eq!(logged_left_ms(&bench), Some(515));
+    let tokens = [bench.ask(keep_alive()), bench.ask(keep_alive())];
+    assert_eq!(tokens.map(|token| lease_time(&bench, token)), [None; 2]);
+    bench.persist();
+    let full = Some(Some(LeaseTime { ttl_ms: 1000, left_ms: 1000 }));
+    assert_eq!(tokens.map(|token| lease_time(&bench, token)), [full; 2]);
+    assert_eq!(logged_left_ms(&bench), None);
 }
 
 #[test]
 fn what_is_left_of_a_lease_survives_an_ordered_handover() {
-    let left_ms = |bench: &Bench| bench.node.store().lease(LEASE).expect("it exists").left_ms;
     let orders = [
         Event::Client {
             token: ClientToken(1000),
@@ -241,39 +400,24 @@ fn what_is_left_of_a_lease_survives_an_ordered_handover() {
     ];
     for order in orders {
         let mut bench = leader_of_three(1000);
-        bench.ticks(5);
-        bench.turn([order.clone()]);
-        assert!(bench.node.is_handing_over());
-        bench.persist();
-        bench.acknowledge_everything(N2);
-        assert_eq!(left_ms(&bench), 1000, "a holder that lives costs no entry");
-
-        let mut bench = leader_of_three(1000);
         bench.ticks(40);
         bench.turn([order]);
         assert!(bench.node.is_handing_over());
         bench.persist();
         bench.acknowledge_everything(N2);
-        assert!((600..=620).contains(&left_ms(&bench)), "{}", left_ms(&bench));
+        assert!(matches!(logged_left_ms(&bench), Some(610..=630)), "{:?}", logged_left_ms(&bench));
     }
 }
 
 #[test]
 fn a_new_leader_gives_a_lease_what_the_log_says_is_left() {
-    for (noted_ms, lives) in [(None, 101), (Some(400), 40)] {
+    for (idle_ticks, left_ticks) in [(40, 102), (55, 54)] {
         let mut bench = granted(1000);
-        let granted = bench.node.store().lease(LEASE).expect("it exists").granted;
-        if let Some(left_ms) = noted_ms {
-            let checkpoint = Checkpoint { lease: LEASE, granted, left_ms };
-            bench.ask(ClientRequest::Write(Command::Checkpoint(vec![checkpoint])));
-            bench.persist();
-        }
-        // As at the beginning of another term.
-        bench.node.lease_clock = LeaseClock::default();
-        bench.node.lease_clock.advance(bench.node.pending.now_ms());
-        pass(&mut bench, lives);
+        pass(&mut bench, idle_ticks);
+        restart(&mut bench);
+        pass(&mut bench, left_ticks);
         assert!(exists(&bench));
-        pass(&mut bench, 4);
+        pass(&mut bench, 2);
         assert!(!exists(&bench));
     }
 }
