@@ -7,24 +7,33 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lograft_types::ClusterId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint, Error};
 
-use crate::client::net::{self, Duplex};
+use crate::client::net::{self, Duplex, Resolver, Stream};
 use crate::config::HttpUrl;
 use crate::tls::Tls;
 
-/// How long an attempt to connect may take, with the handshake of TLS.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a peer may take to accept a TCP connection, once its name is resolved.
+///
+/// 5 s: several round trips of a congested link. The dial keeps starting new attempts, so a long timeout delays no reconnect.
+const TCP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the TLS handshake may take.
+///
+/// 10 s: as long as the accepting side allows.
+const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a link uses a connection over TLS.
 ///
 /// 1 h: as long as clients do.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
 
-/// Connects to other nodes.
+/// Connects to other nodes. DNS, TCP and TLS each have a timeout, so callers need none. Clones share the last good addresses
+/// of each name.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
+    resolver: Resolver,
     tls: Option<Arc<Tls>>,
     /// `None` while this node does not know its cluster.
     cluster: Option<ClusterId>,
@@ -36,7 +45,7 @@ impl Dialer {
     /// For connections to members of this cluster, with these files for TLS.
     pub(crate) fn new(tls: Option<Arc<Tls>>, cluster: Option<ClusterId>) -> Self {
         let max_age = tls.as_ref().map(|_| MAX_AGE);
-        Self { tls, cluster, max_age }
+        Self { resolver: Resolver::default(), tls, cluster, max_age }
     }
 
     /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
@@ -103,7 +112,7 @@ impl Dialer {
         // The connector speaks TLS, and not this library.
         let plain =
             known.as_ref().map_or_else(|| url.to_owned(), |url| format!("http://{}", url.authority()));
-        let endpoint = Endpoint::from_shared(plain)?.connect_timeout(CONNECT_TIMEOUT);
+        let endpoint = Endpoint::from_shared(plain)?;
         let is_tls = known.is_some_and(|url| url.is_tls());
         let authority = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
         let (dialer, member) = (self.clone(), member.to_owned());
@@ -118,15 +127,20 @@ impl Dialer {
     }
 
     async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
-        if !is_tls {
-            return Ok(net::connect(&authority).await?);
-        }
-        let Some(tls) = self.tls else {
+        if is_tls && self.tls.is_none() {
             let why = "its URL is https://, and this node has no --peer-cert-file for TLS between nodes";
             return Err(io::Error::other(why));
-        };
-        let stream = net::connect(&authority).await?;
-        Ok(Box::new(tls.connect(stream, &member, self.cluster).await?))
+        }
+        let target = self.resolver.resolve(&authority).await?;
+        target.connect(TCP_TIMEOUT, |stream| self.secure(stream, &member, is_tls).boxed()).await
+    }
+
+    async fn secure(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+        let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else { return Ok(stream) };
+        match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
+            Ok(stream) => Ok(Box::new(stream?)),
+            Err(_) => Err(io::Error::other(format!("no TLS handshake within {TLS_TIMEOUT:?}"))),
+        }
     }
 }
 

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 pub(crate) use lograft_node::Verdict;
 use lograft_types::{
@@ -33,8 +32,9 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
+use crate::client::net::REDIAL_INTERVAL;
 use crate::observe::sanitize::sanitize;
-use crate::peer::{CONNECT_TIMEOUT, Dialer};
+use crate::peer::Dialer;
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_client::RaftClient;
@@ -42,15 +42,15 @@ use crate::proto::v1::raft_server::Raft;
 use crate::tls::Certificate;
 use lograft_client::wording;
 
-/// How long a member may take to be reached and to answer: it may have to ask its leader, and commit an entry.
+/// How long a member may take to answer once it is connected: it may have to ask its leader, and commit an entry.
 const ANSWER: Duration = Duration::from_secs(6);
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that was told of no others listens for some that look for it.
 ///
-/// 500 ms longer than an attempt to connect may take: if the machine was off, a link first waits for its last attempt in
-/// vain, and then pauses.
-const LISTENS: Duration = CONNECT_TIMEOUT.saturating_add(Duration::from_millis(500));
+/// 1 s longer than the interval at which a link dials a machine that was off: the link may also be backing off, or waiting for
+/// DNS.
+const LISTENS: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
 /// The same if only this machine reaches its address: then an attempt to connect fails at once, and only the pause after it
 /// counts.
 const LISTENS_HERE: Duration = Duration::from_millis(500);
@@ -273,10 +273,20 @@ impl Newcomer {
         None
     }
 
-    /// Asks everybody at the same time, in the order of the names.
+    /// Asks all other members concurrently, and returns their answers in the order of the names. Once one has admitted this
+    /// node, the rest cannot change the result, so an unreachable member does not delay the join.
     async fn ask_all(&self) -> Vec<(String, JoinAnswer)> {
-        let ask = async |place: usize| (self.others[place].0.clone(), self.ask_one(place).await);
-        join_all((0..self.others.len()).map(ask)).await
+        let ask = async |place: usize| (place, self.ask_one(place).await);
+        let mut pending: FuturesUnordered<_> = (0..self.others.len()).map(ask).collect();
+        let mut answers = BTreeMap::new();
+        while let Some((place, answer)) = pending.next().await {
+            let has_joined = matches!(answer, JoinAnswer::Joined(_));
+            answers.insert(place, (self.others[place].0.clone(), answer));
+            if has_joined {
+                break;
+            }
+        }
+        answers.into_values().collect()
     }
 
     async fn ask_one(&self, place: usize) -> JoinAnswer {
@@ -458,12 +468,12 @@ async fn ask(
         let mut client = RaftClient::new(channel.map_err(|error| wording::innermost(&error))?);
         let mut request = Request::new(question);
         request.set_timeout(ANSWER);
-        let response = client.join(request).await;
+        let response = tokio::time::timeout(ANSWER, client.join(request)).await;
+        let response = response.map_err(|_| "it does not answer".to_owned())?;
         response.map(Response::into_inner).map_err(|status| wording::of_status(&status))
     };
-    let answer = tokio::time::timeout(ANSWER, answer).await;
     // These texts reach the log, stderr, systemd and clients.
-    match answer.unwrap_or_else(|_| Err("it does not answer".to_owned())) {
+    match answer.await {
         Ok(response) => Ok(v1::JoinResponse {
             name: sanitize(&response.name, MAX_NAME_BYTES),
             reason: sanitize(&response.reason, MAX_REASON_BYTES),

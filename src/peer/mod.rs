@@ -23,7 +23,6 @@ mod testing;
 mod transfer;
 mod wire;
 
-pub(crate) use dialer::CONNECT_TIMEOUT;
 pub use dialer::Dialer;
 pub(crate) use gate::{Gate, MAX_UNAUTHENTICATED_BYTES};
 pub use introduction::OwnIntroduction;

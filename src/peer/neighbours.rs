@@ -14,8 +14,13 @@ use crate::proto::v1;
 use crate::proto::v1::raft_client::RaftClient;
 use lograft_client::wording;
 
-/// How long a member may take to answer.
+/// How long a member may take to answer once it is connected.
 const PATIENCE: Duration = Duration::from_millis(800);
+
+/// How long connecting to a member may take.
+///
+/// 2 s, less than the dialer allows: a client is waiting, by default for 5 s, and the links have resolved the name already.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The connections to members for this purpose, by URL. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +43,7 @@ impl Neighbours {
         own: Header,
         member: &MemberStatus,
     ) -> Result<v1::StatusResponse, String> {
-        let asked = timeout(PATIENCE, self.ask(own, member)).await;
-        let answer = asked.unwrap_or_else(|_| Err(format!("no answer within {} ms", PATIENCE.as_millis())));
+        let answer = self.ask(own, member).await;
         if answer.is_err() {
             self.channels().retain(|url, _| !member.peer_urls.contains(url));
         }
@@ -52,7 +56,10 @@ impl Neighbours {
         let channel = match known {
             Some(channel) => channel,
             None => {
-                let channel = self.dialer.connect(&member.name, url, |endpoint| endpoint).await;
+                let connecting = self.dialer.connect(&member.name, url, |endpoint| endpoint);
+                let channel = timeout(CONNECT_TIMEOUT, connecting)
+                    .await
+                    .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
                 let channel = channel.map_err(|error| wording::innermost(&error))?;
                 self.channels().entry(url.clone()).or_insert(channel).clone()
             }
@@ -63,7 +70,8 @@ impl Neighbours {
             to: member.id.get(),
             run_id: 0,
         };
-        let answer = RaftClient::new(channel).status(request).await;
+        let answer = timeout(PATIENCE, RaftClient::new(channel).status(request)).await;
+        let answer = answer.map_err(|_| format!("no answer within {} ms", PATIENCE.as_millis()))?;
         let answer = answer.map_err(|status| wording::of_status(&status))?.into_inner();
         v1::StatusResponse::decode(answer.status).map_err(|error| error.to_string())
     }

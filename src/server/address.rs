@@ -279,8 +279,8 @@ impl OwnAddress {
 
     /// Whether this member is at this URL, which refuses a message that says it is from itself.
     async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
+        let channel = dialer.connect(&self.name, url, |endpoint| endpoint).await.ok()?;
         let asked = async {
-            let channel = dialer.connect(&self.name, url, |endpoint| endpoint).await.ok()?;
             let node = own.node.get();
             let request = v1::MemberStatusRequest {
                 cluster_id: own.cluster.get(),

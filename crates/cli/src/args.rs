@@ -56,7 +56,7 @@ pub struct ClientArgs {
     /// How long to wait for the response [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = patience)]
     pub command_timeout: Option<Duration>,
-    /// How long each endpoint may take to accept a connection and to say something on it
+    /// How long each endpoint may take to accept a connection, and then to complete the handshake
     #[arg(long, value_name = "DURATION", value_parser = patience, default_value = "2s")]
     pub dial_timeout: Duration,
 }

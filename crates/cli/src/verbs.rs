@@ -185,7 +185,7 @@ fn block_on(
             Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
         }
     });
-    // Do not wait for tasks that still run: a DNS lookup may take longer than anybody waits.
+    // Do not wait for tasks that still run.
     runtime.shutdown_background();
     result
 }

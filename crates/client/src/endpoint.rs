@@ -4,10 +4,12 @@
 //! its first bytes, which an HTTP/2 server does without being asked. A broken connection is never replaced silently: a
 //! request would be sent on the new one before the node has said anything.
 
+use std::future::ready;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
@@ -17,7 +19,7 @@ use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::error::Error;
-use super::net::{self, ConnectFuture, Duplex};
+use super::net::{self, Duplex, Resolver, Stream};
 use super::tls::{self, TlsFiles};
 use super::url::HttpUrl;
 use super::wording::innermost;
@@ -27,6 +29,7 @@ use super::wording::innermost;
 pub(super) struct Endpoint {
     address: String,
     authority: String,
+    resolver: Resolver,
     /// Nobody can listen: it is on this machine, or speaks TLS.
     is_private: bool,
     /// For TLS: whose certificate the node must show, and the files.
@@ -46,7 +49,12 @@ struct Connection {
 
 impl Endpoint {
     /// Reads `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
-    pub(super) fn parse(address: &str, dial_timeout: Duration, files: &TlsFiles) -> Result<Self, Error> {
+    pub(super) fn parse(
+        address: &str,
+        dial_timeout: Duration,
+        files: &TlsFiles,
+        resolver: &Resolver,
+    ) -> Result<Self, Error> {
         let invalid = |why: String| Error::Invalid(format!("endpoint {why}"));
         let url = HttpUrl::parse_endpoint(address).map_err(invalid)?;
         let named = |why: String| invalid(format!("{address:?}: {why}"));
@@ -69,6 +77,7 @@ impl Endpoint {
         Ok(Self {
             address,
             authority,
+            resolver: resolver.clone(),
             is_private,
             tls,
             transport,
@@ -120,33 +129,63 @@ impl Endpoint {
         *self.connection.lock().await = None;
     }
 
+    /// The lookup is limited only by `deadline`. TCP and the handshake each get the dial timeout.
     async fn connect(&self, deadline: Instant) -> Result<Connection, String> {
-        let begun = Instant::now();
-        let limit = deadline.min(begun + self.dial_timeout);
-        let patience = in_words(limit - begun);
-        let (first, first_bytes) = oneshot::channel();
-        let open = Arc::new(());
         let tls = match &self.tls {
             Some((name, files)) => Some((name.clone(), files.connector()?)),
             None => None,
         };
-        let mut dial =
-            Dial { authority: self.authority.clone(), tls, once: Some((first, Arc::clone(&open))) };
-        let open = Arc::downgrade(&open);
-        let connecting = net::channel(self.transport.clone(), Box::new(move || dial.connect()));
-        let channel = match timeout_at(limit, connecting).await {
-            Ok(connected) => connected.map_err(|error| innermost(&error))?,
-            Err(_) => return Err(format!("no connection within {patience}")),
+        let target = timeout_at(deadline, self.resolver.resolve(&self.authority)).await;
+        let target = target.map_err(|_| "the DNS lookup timed out")?.map_err(|error| error.to_string())?;
+        let handshake = |stream| self.handshake(stream, tls.clone(), deadline).boxed();
+        let limit = self.stage_timeout(deadline);
+        match timeout_at(deadline, target.connect(limit, handshake)).await {
+            Ok(connected) => connected.map_err(|error| innermost(&error)),
+            Err(_) => Err(format!("no connection within {}", in_words(limit))),
+        }
+    }
+
+    fn stage_timeout(&self, deadline: Instant) -> Duration {
+        self.dial_timeout.min(deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Starts TLS and HTTP/2 on a new connection, and waits for the node's first bytes.
+    async fn handshake(
+        &self,
+        stream: Stream,
+        tls: Option<(ServerName<'static>, TlsConnector)>,
+        deadline: Instant,
+    ) -> io::Result<Connection> {
+        let handshake = async {
+            let stream: Box<dyn Duplex> = match tls {
+                Some((name, connector)) => {
+                    Box::new(connector.connect(name, stream).await.map_err(tls::refusal)?)
+                }
+                None => stream,
+            };
+            let ((first, first_bytes), open) = (oneshot::channel(), Arc::new(()));
+            let mut stream = Some(watched(stream, first, Arc::clone(&open)));
+            let once = move || {
+                ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()
+            };
+            let channel = net::channel(self.transport.clone(), Box::new(once)).await;
+            let channel = channel.map_err(|error| io::Error::other(innermost(&error)))?;
+            first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
+            Ok(Connection { channel, open: Arc::downgrade(&open) })
         };
-        match timeout_at(limit, first_bytes).await {
-            Ok(Ok(())) => Ok(Connection { channel, open }),
-            Ok(Err(_)) => Err(match &self.tls {
-                None => "the connection was closed at once".to_owned(),
-                Some((_, files)) => files.own_defect().unwrap_or_else(|| {
-                    "the connection was closed at once: the node may want another certificate (--cert, --key)".to_owned()
-                }),
+        let limit = self.stage_timeout(deadline);
+        timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {
+            Err(io::Error::other(format!("connected, but nothing was answered within {}", in_words(limit))))
+        })
+    }
+
+    fn why_closed(&self) -> String {
+        match &self.tls {
+            None => "the connection was closed at once".to_owned(),
+            Some((_, files)) => files.own_defect().unwrap_or_else(|| {
+                "the connection was closed at once: the node may want another certificate (--cert, --key)"
+                    .to_owned()
             }),
-            Err(_) => Err(format!("connected, but nothing was answered within {patience}")),
         }
     }
 }
@@ -170,28 +209,4 @@ fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -
         }
     };
     Box::new(InspectReader::new(stream, hear))
-}
-
-/// Connects once.
-struct Dial {
-    authority: String,
-    tls: Option<(ServerName<'static>, TlsConnector)>,
-    once: Option<(oneshot::Sender<()>, Arc<()>)>,
-}
-
-impl Dial {
-    fn connect(&mut self) -> ConnectFuture {
-        let (authority, tls, once) = (self.authority.clone(), self.tls.take(), self.once.take());
-        Box::pin(async move {
-            let Some((first, open)) = once else { return Err(io::Error::other("the connection was lost")) };
-            let plain = net::connect(&authority).await?;
-            let stream: Box<dyn Duplex> = match tls {
-                Some((name, connector)) => {
-                    Box::new(connector.connect(name, plain).await.map_err(tls::refusal)?)
-                }
-                None => plain,
-            };
-            Ok(watched(stream, first, open))
-        })
-    }
 }

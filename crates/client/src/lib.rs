@@ -18,6 +18,7 @@
 //! It knows several endpoints and stays with one as long as it responds. Its rules for asking more than one:
 //! - If it cannot connect to an endpoint, it tries the next: nothing was sent yet. A connection counts once the
 //!   node has sent something on it, because a process that hangs still has its connections accepted.
+//! - If a name has several addresses, it uses the first one that responds. While DNS fails, it uses the last known ones.
 //! - A read that an endpoint could not serve goes to the next one, to each endpoint once. If an endpoint is slow,
 //!   the next one is asked as well, and the first response counts.
 //! - If a node refuses a request for now, for example because it is stopping, the request is sent again to the next
@@ -66,7 +67,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use prost::Message;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
@@ -125,7 +126,8 @@ pub struct Options {
     /// Send the token over `http://` to other machines, too, where others may read it on its way. Only for connections that
     /// something else encrypts.
     pub insecure_token: bool,
-    /// The timeout for connecting to one endpoint, up to the first bytes from the node.
+    /// The timeout for the TCP connection to one endpoint, and again for the handshake up to the node's first bytes. Only
+    /// [`Self::command_timeout`] limits the DNS lookup.
     pub dial_timeout: Duration,
     /// The timeout for a call, including connecting.
     pub command_timeout: Duration,
@@ -184,7 +186,9 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(Error::Invalid("no endpoint was given".to_owned()));
         }
-        let parse = |address: &String| Endpoint::parse(address, options.dial_timeout, &options.tls);
+        let resolver = net::Resolver::default();
+        let parse =
+            |address: &String| Endpoint::parse(address, options.dial_timeout, &options.tls, &resolver);
         let parse_all = || options.endpoints.iter().map(parse).collect::<Result<Arc<[Endpoint]>, _>>();
         let (endpoints, keepers) = (parse_all()?, parse_all()?);
         if options.tls.are_given() && !endpoints.iter().any(Endpoint::is_tls) {
@@ -367,7 +371,7 @@ impl Client {
             let ask = |at: usize| self.ask(at, call, message.clone(), deadline).boxed();
             let (mut pauses, mut was_refused) = (Pauses::new(deadline), false);
             loop {
-                let failures = match self.race(deadline, ask).await {
+                let failures = match self.race(deadline, &[], ask).await {
                     Ok((_, answer)) => {
                         self.cluster.responded(call::cluster_of(&answer));
                         return Ok(answer);
@@ -389,8 +393,19 @@ impl Client {
     async fn once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
         let (deadline, message) = (self.deadline(), Bytes::from(message.encode_to_vec()));
         let mut failures = Vec::new();
-        for _ in 0..self.endpoints.len() {
-            let at = self.in_use.load(Ordering::Relaxed);
+        let mut asked = Vec::new();
+        while asked.len() < self.endpoints.len() {
+            // Connecting causes no work, so an endpoint that is slow to connect does not delay the others.
+            let connect =
+                |at: usize| self.endpoints[at].channel(deadline).map_err(Failure::NotConnected).boxed();
+            let at = match self.race(deadline, &asked, connect).await {
+                Ok((at, _)) => at,
+                Err(unreachable) => {
+                    failures.extend(unreachable);
+                    break;
+                }
+            };
+            asked.push(at);
             match self.ask(at, call, message.clone(), deadline).await {
                 Ok(answer) => return Ok((at, answer)),
                 Err(failure) => {
@@ -451,19 +466,20 @@ impl Client {
         Err(failure)
     }
 
-    /// Tries endpoints, beginning with the one in use, until one succeeds. If one fails or is slow, the next one is
-    /// tried, because an endpoint may hang. Returns the position of the first that succeeds, which is in use from then
-    /// on.
+    /// Tries endpoints, beginning with the one in use and skipping those in `except`, until one succeeds. If one fails or
+    /// is slow, the next one is tried, because an endpoint may hang. Returns the position of the first that succeeds, which
+    /// is in use from then on.
     ///
     /// `attempt` may run for several endpoints at a time. Those still running when the race is decided are dropped.
     async fn race<'a, T: 'a>(
         &'a self,
         deadline: Instant,
+        except: &[usize],
         attempt: impl Fn(usize) -> BoxFuture<'a, Result<T, Failure>>,
     ) -> Result<(usize, T), Vec<(&'a str, Failure)>> {
         let count = self.endpoints.len();
         let first = self.in_use.load(Ordering::Relaxed);
-        let mut untried = (0..count).map(|step| (first + step) % count);
+        let mut untried = (0..count).map(|step| (first + step) % count).filter(|at| !except.contains(at));
         let mut running: FuturesUnordered<BoxFuture<'a, (usize, Result<T, Failure>)>> =
             FuturesUnordered::new();
         let mut tried: Vec<(usize, Option<Failure>)> = Vec::new();
@@ -472,7 +488,7 @@ impl Client {
                 tried.push((at, None));
                 running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
             }
-            let (left, now) = (untried.len() as u32, Instant::now());
+            let (left, now) = (untried.clone().count() as u32, Instant::now());
             let share = deadline.saturating_duration_since(now) / (left + 2);
             tokio::select! {
                 biased;
@@ -626,7 +642,7 @@ mod tests {
             let outcome = if at == 0 { Err(Failure::NotConnected(String::new())) } else { Ok(()) };
             std::future::ready(outcome).boxed()
         };
-        assert!(matches!(client.race(client.deadline(), attempt).now_or_never(), Some(Ok((1, ())))));
+        assert!(matches!(client.race(client.deadline(), &[], attempt).now_or_never(), Some(Ok((1, ())))));
     }
 
     #[test]

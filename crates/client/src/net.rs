@@ -3,6 +3,9 @@
 //! They are those of the machine. A simulation runs whole nodes and their clients on one thread, and installs a
 //! [`Network`] of its own there.
 
+mod dial;
+mod resolver;
+
 use std::cell::RefCell;
 use std::fmt;
 use std::future::poll_fn;
@@ -18,6 +21,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tonic::codegen::Service;
 use tonic::codegen::http::Uri;
 use tonic::transport::{self, Channel, Endpoint};
+
+pub use dial::{REDIAL_INTERVAL, Target};
+pub use resolver::Resolver;
 
 /// Bytes in both directions: a connection, with TLS or without.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -116,14 +122,14 @@ impl Listener {
     }
 }
 
-/// Connects to `HOST:PORT`.
+/// Makes one TCP connection, without a timeout. Peers and clients dial through [`Resolver::resolve`] instead.
 ///
 /// # Errors
-/// Nobody is there.
-pub async fn connect(authority: &str) -> io::Result<Stream> {
-    let simulated = simulated().map(|network| network.connect(authority));
+/// As `connect(2)`.
+pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
+    let simulated = simulated().map(|network| network.connect(address));
     match simulated {
-        None => Ok(without_delay(TcpStream::connect(authority).await?)),
+        None => Ok(without_delay(TcpStream::connect(address).await?)),
         Some(connected) => connected.await,
     }
 }
@@ -170,8 +176,11 @@ impl Service<Uri> for Connector {
 
 /// A simulated network.
 pub trait Network {
+    /// Starts a lookup of `HOST:PORT`, which proceeds whether or not the future is polled.
+    fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+
     /// See [`connect`].
-    fn connect(&self, authority: &str) -> BoxFuture<'static, io::Result<Stream>>;
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
 
     /// See [`Listener::bind`].
     ///

@@ -181,7 +181,7 @@ impl Client {
         // If the connection is lost before the write is sent, connect again. That may happen repeatedly, so there is a
         // limit.
         while unsent.len() < 2 * self.endpoints.len() {
-            let (at, channel) = match self.race(deadline, connect).await {
+            let (at, channel) = match self.race(deadline, &[], connect).await {
                 Ok(connected) => connected,
                 // The node that refused it may be restarting, and so may the one that did not respond.
                 Err(_) if attempts.was_sent() && attempts.pauses.next().await => continue,

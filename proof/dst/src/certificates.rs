@@ -142,7 +142,10 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
         let (connector, authority) = (connector.clone(), authority.clone());
         async move {
             let stream = connector
-                .connect("n1".try_into().expect("it is a name"), net::connect(&authority).await?)
+                .connect(
+                    "n1".try_into().expect("it is a name"),
+                    net::connect(authority.parse().expect("it is an address")).await?,
+                )
                 .await?;
             Ok(Box::new(stream) as Box<dyn Duplex>)
         }

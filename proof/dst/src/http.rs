@@ -27,7 +27,11 @@ pub(crate) async fn send(endpoint: &str, request: &str, headers: &[String], body
         "{request} HTTP/1.0\r\nhost: {endpoint}\r\ncontent-length: {}\r\n{headers}\r\n{body}",
         body.len()
     );
-    let mut stream = timeout(Duration::from_secs(1), net::connect(endpoint)).await.ok()?.ok()?;
+    let mut stream =
+        timeout(Duration::from_secs(1), net::connect(endpoint.parse().expect("it is an address")))
+            .await
+            .ok()?
+            .ok()?;
     stream.write_all(text.as_bytes()).await.ok()?;
     let mut response = Response { status: 0, headers: BTreeMap::new(), body: BufReader::new(stream) };
     response.status = response.line().await?.split(' ').nth(1)?.parse().ok()?;

@@ -316,11 +316,11 @@ impl Network {
 }
 
 impl net::Network for Network {
-    fn connect(&self, authority: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        let Ok(to) = authority.parse::<SocketAddr>() else {
-            let error = io::Error::new(ErrorKind::NotFound, format!("no machine has the name {authority}"));
-            return std::future::ready(Err(error)).boxed();
-        };
+    fn lookup(&self, _authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        std::future::ready(Err(io::Error::new(ErrorKind::NotFound, "no machine has this name"))).boxed()
+    }
+
+    fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
         let state = &mut *self.state();
         let connection = state.next_connection;
         state.next_connection += 1;

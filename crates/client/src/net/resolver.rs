@@ -1,0 +1,138 @@
+//! Name resolution that survives a slow or failing name server.
+//!
+//! Every dial looks its name up again, so a name that has moved is followed. If the lookup fails or is slow, the dial uses
+//! the addresses of the last one that succeeded. A lookup outlives the dial that started it, so a caller with a short
+//! timeout finds the addresses at its next attempt.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::io::{self, ErrorKind};
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use super::dial::Target;
+use super::simulated;
+
+/// How long a dial waits for the first addresses of a name.
+///
+/// 30 s: a dead name server costs 5 s for each search domain, and a Kubernetes pod has up to five.
+const DNS_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a lookup may take before dials start with the previous addresses.
+const STALE_FALLBACK_DELAY: Duration = Duration::from_millis(250);
+
+/// How many names a resolver caches. Each has at most one lookup in flight, so this also bounds the threads.
+const MAX_NAMES: usize = 128;
+
+/// A lookup that any number of dials can wait for. It yields at least one address, or an error message.
+pub(super) type Lookup = Shared<BoxFuture<'static, Result<Vec<SocketAddr>, String>>>;
+
+/// Resolves `HOST:PORT` and caches the last good addresses. Clones share the cache.
+#[derive(Clone, Debug, Default)]
+pub struct Resolver(Arc<Mutex<BTreeMap<String, Name>>>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Name {
+    /// The result of the last successful lookup before `lookup`; empty if there was none.
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) lookup: Lookup,
+    started: Instant,
+}
+
+impl Name {
+    fn result(&self) -> Option<Result<Vec<SocketAddr>, String>> {
+        self.lookup.clone().now_or_never()
+    }
+}
+
+impl Resolver {
+    /// Finds the addresses of `HOST:PORT`.
+    ///
+    /// # Errors
+    /// The lookup failed or timed out, and no earlier one has succeeded.
+    pub async fn resolve(&self, authority: &str) -> io::Result<Target> {
+        let Name { addresses, lookup, started } = self.refresh(authority);
+        let deadline =
+            if addresses.is_empty() { Instant::now() + DNS_TIMEOUT } else { started + STALE_FALLBACK_DELAY };
+        let failed = |kind, why| io::Error::new(kind, format!("cannot resolve {authority}: {why}"));
+        let (addresses, lookup) = match timeout_at(deadline, lookup.clone()).await {
+            Ok(Ok(fresh)) => (fresh, None),
+            Ok(Err(why)) if addresses.is_empty() => return Err(failed(ErrorKind::NotFound, why)),
+            Err(_) if addresses.is_empty() => {
+                return Err(failed(ErrorKind::TimedOut, format!("no DNS response within {DNS_TIMEOUT:?}")));
+            }
+            Ok(Err(_)) => (addresses, None),
+            Err(_) => (addresses, Some(lookup)),
+        };
+        Ok(Target { resolver: self.clone(), authority: authority.to_owned(), addresses, lookup })
+    }
+
+    /// Starts a lookup unless one is in flight.
+    pub(super) fn refresh(&self, authority: &str) -> Name {
+        let started = Instant::now();
+        let uncached =
+            |result| Name { addresses: Vec::new(), lookup: ready(result).boxed().shared(), started };
+        if let Ok(address) = authority.parse() {
+            return Name { addresses: vec![address], ..uncached(Ok(vec![address])) };
+        }
+        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = match names.get(authority) {
+            Some(name) => match name.result() {
+                None => return name.clone(),
+                Some(result) => result.unwrap_or_else(|_| name.addresses.clone()),
+            },
+            None if names.len() < MAX_NAMES => Vec::new(),
+            None => {
+                let idle = names.iter().filter(|(_, name)| name.result().is_some());
+                let Some(oldest) = idle.min_by_key(|(_, name)| name.started).map(|(key, _)| key.clone())
+                else {
+                    return uncached(Err(format!("{MAX_NAMES} other lookups are in flight")));
+                };
+                names.remove(&oldest);
+                Vec::new()
+            }
+        };
+        let name = Name { addresses, lookup: start_lookup(authority), started };
+        names.insert(authority.to_owned(), name.clone());
+        name
+    }
+}
+
+fn start_lookup(authority: &str) -> Lookup {
+    let found = simulated().map_or_else(|| system_lookup(authority), |network| network.lookup(authority));
+    let checked = found.map(|found| match found {
+        Ok(addresses) if addresses.is_empty() => Err("the name has no addresses".to_owned()),
+        Ok(addresses) => Ok(interleave_families(addresses)),
+        Err(error) => Err(error.to_string()),
+    });
+    // `Name::result` must see a finished lookup even if its task has used up tokio's budget.
+    tokio::task::unconstrained(checked).boxed().shared()
+}
+
+/// Runs `getaddrinfo` on a detached thread. It cannot be cancelled, so in tokio's blocking pool it would compete with disk
+/// reads and delay the shutdown of the runtime.
+fn system_lookup(authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+    let (authority, (sender, receiver)) = (authority.to_owned(), oneshot::channel());
+    let lookup = move || drop(sender.send(authority.to_socket_addrs().map(Iterator::collect)));
+    let spawned = std::thread::Builder::new().name("lograft-dns".to_owned()).spawn(lookup).map(drop);
+    async move {
+        spawned?;
+        receiver.await.map_err(io::Error::other)?
+    }
+    .boxed()
+}
+
+/// Alternates between IPv6 and IPv4, starting with the family that the system prefers (RFC 8305, section 4).
+fn interleave_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let prefers_ipv6 = addresses.first().is_some_and(SocketAddr::is_ipv6);
+    let (preferred, others): (Vec<_>, Vec<_>) =
+        addresses.into_iter().partition(|address| address.is_ipv6() == prefers_ipv6);
+    let pairs = (0..preferred.len().max(others.len())).flat_map(|at| [preferred.get(at), others.get(at)]);
+    pairs.flatten().copied().collect()
+}
