@@ -137,15 +137,12 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
     let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
     let connector = TlsConnector::from(Arc::new(config.with_client_auth_cert(cert, key).expect(written)));
-    let authority = cluster.peer_url(0).replace("https://", "");
+    let address = cluster.peer_address(0);
     let connect = move || {
-        let (connector, authority) = (connector.clone(), authority.clone());
+        let connector = connector.clone();
         async move {
             let stream = connector
-                .connect(
-                    "n1".try_into().expect("it is a name"),
-                    net::connect(authority.parse().expect("it is an address")).await?,
-                )
+                .connect("n1".try_into().expect("it is a name"), net::connect(address).await?)
                 .await?;
             Ok(Box::new(stream) as Box<dyn Duplex>)
         }

@@ -1,7 +1,7 @@
 //! Nodes as their operators start them, and what everybody sees of them.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
@@ -18,6 +18,7 @@ use lograft_types::{ClusterId, LogIndex, NodeId, Term, level};
 use tokio::sync::oneshot;
 
 use crate::faults::{Fault, Faults};
+use crate::network::Profile;
 use crate::simulation::{MachineId, Simulation, Task, data_dir};
 use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
@@ -76,7 +77,7 @@ pub struct Node {
     pub peer_port: u16,
     /// The feature level of its program at its next start.
     pub feature_level: u32,
-    address: IpAddr,
+    pub(crate) address: IpAddr,
     running: Option<Running>,
     starts_at: Option<Duration>,
 }
@@ -135,6 +136,10 @@ impl Seen {
 
 fn address([first, second]: [u8; 2], kind: u8, number: u8) -> IpAddr {
     IpAddr::from([first, second, kind, number])
+}
+
+fn dns_name(node: &str) -> String {
+    format!("{node}.test")
 }
 
 /// What the program does between its start and its end.
@@ -217,11 +222,23 @@ impl Cluster {
         Self { simulation, nodes, client_machines, network, limits, tls: None, faults, verdict, seen, chance }
     }
 
+    /// The properties of the network.
+    pub fn profile(&self) -> Profile {
+        self.simulation.network().profile()
+    }
+
+    /// Replaces the plain network. Call it before any node is added.
+    pub fn set_profile(&mut self, profile: Profile) {
+        tracing::info!(?profile, "the network");
+        self.simulation.network().set_profile(profile);
+    }
+
     /// Adds a node that does not run yet.
     pub fn add_node(&mut self) -> usize {
         let number = u8::try_from(self.nodes.len() + 1).expect("there are few");
         let (name, address) = (format!("n{number}"), address(self.network, 0, number));
         let machine = self.simulation.add_machine(&name, address);
+        self.simulation.network().add_node(dns_name(&name), address);
         let (flags, peer_port, feature_level) = (BTreeMap::new(), PEER_PORT, level::CURRENT);
         self.nodes.push(Node {
             name,
@@ -268,7 +285,14 @@ impl Cluster {
 
     /// Where the other nodes reach this one.
     pub fn peer_url(&self, node: usize) -> String {
-        format!("{}://{}:{}", self.scheme(), self.nodes[node].address, self.nodes[node].peer_port)
+        let Node { name, address, peer_port, .. } = &self.nodes[node];
+        let host = if self.profile().dns_delay.is_some() { dns_name(name) } else { address.to_string() };
+        format!("{}://{host}:{peer_port}", self.scheme())
+    }
+
+    /// Where a node listens for the others.
+    pub fn peer_address(&self, node: usize) -> SocketAddr {
+        SocketAddr::new(self.nodes[node].address, self.nodes[node].peer_port)
     }
 
     /// Where clients reach a node, as `HOST:PORT`.
@@ -321,7 +345,7 @@ impl Cluster {
             ("name", self.nodes[node].name.clone()),
             ("data-dir", self.data_dir(node).display().to_string()),
             ("listen-client-urls", self.client_url(node)),
-            ("listen-peer-urls", self.peer_url(node)),
+            ("listen-peer-urls", format!("{}://{}", self.scheme(), self.peer_address(node))),
         ];
         let flags = own.into_iter().chain(self.nodes[node].flags.clone());
         let flags: Vec<_> = flags.map(|(flag, value)| (flag.to_owned(), value)).collect();

@@ -13,6 +13,8 @@ use crate::cluster::Cluster;
 const AWAY_MS: u64 = 1_500;
 /// The longest until links and disks are repaired, in milliseconds.
 const BROKEN_MS: u64 = 5_000;
+/// A loss or pause of up to this many milliseconds must not cost an election.
+pub const TOLERATED_MS: u64 = 150;
 /// A node that starts makes about half as many changes to its disk.
 pub const START_CHANGES: u64 = 24;
 /// A full disk has up to so many bytes left: less than a node wants to have.
@@ -53,6 +55,22 @@ pub enum Fault {
     WrongAddress,
     /// A member starts at another address.
     Move,
+    /// The packets from a node, to it, or both are lost for a moment.
+    LossBurst,
+    /// A process pauses for a moment.
+    ShortPause,
+    /// One connection between two nodes silently loses all further packets.
+    DeadConnection,
+    /// DNS lookups fail, at once or after a timeout.
+    DnsOutage,
+    /// A paused leader resumes just as an election has begun.
+    LeaderReturns,
+    /// No node reaches any other.
+    TotalPartition,
+    /// A client writes a value that occupies a slow link for seconds.
+    LargeValue,
+    /// A member that was down catches up.
+    CatchUp,
 }
 
 impl Fault {
@@ -71,6 +89,10 @@ impl Fault {
         Self::FullDisk,
         Self::Handover,
     ];
+
+    /// A cluster should hardly notice these.
+    const MINOR: [Self; 5] =
+        [Self::LossBurst, Self::LossBurst, Self::ShortPause, Self::DeadConnection, Self::DnsOutage];
 }
 
 /// The faults of one run.
@@ -113,10 +135,19 @@ impl Faults {
 }
 
 impl Cluster {
-    /// Strikes once, at the leader more often than at others.
+    /// Strikes once, at the leader more often than at others. Half of the time, a minor fault strikes as well.
     pub fn strike(&mut self, chance: &mut Chance) {
         // Whether it strikes changes nothing of what is drawn later.
         let chance = &mut Chance::new(chance.seed(), 0);
+        let (minor, at) = (chance.pick(&Fault::MINOR), chance.index(self.nodes.len()));
+        let mut of_minor = Chance::new(chance.seed(), 0);
+        if chance.percent(50) && self.faults.strikes(minor, &self.nodes[at].name) {
+            let duration = Duration::from_millis(of_minor.below(3 * TOLERATED_MS));
+            self.disturb_briefly(minor, at, duration, &mut of_minor);
+            self.faults
+                .repaired_at
+                .get_or_insert(self.simulation.now() + Duration::from_millis(of_minor.below(BROKEN_MS)));
+        }
         let (fault, all) = (chance.pick(&Fault::TRANSIENT), self.all());
         let (any, aims) = (chance.pick(&all), chance.percent(30));
         let node = self.leader().filter(|_| aims).unwrap_or(any);
@@ -176,9 +207,34 @@ impl Cluster {
                 let client = self.client(&[node]);
                 self.spawn(async move { client.transfer_leadership(String::new()).await });
             }
-            Fault::LostDisk | Fault::OldDirectory | Fault::WrongAddress | Fault::Move => {
-                unreachable!("it needs an operator")
+            _ => unreachable!("{fault:?} is not transient"),
+        }
+    }
+
+    /// Strikes a node with a minor fault. A loss or pause lasts for `duration`, and an outage of DNS until the next repair.
+    pub fn disturb_briefly(&mut self, fault: Fault, node: usize, duration: Duration, chance: &mut Chance) {
+        let machine = self.nodes[node].machine;
+        match fault {
+            Fault::LossBurst => {
+                let (outbound, inbound) =
+                    chance.pick(&[(true, true), (true, true), (true, false), (false, true)]);
+                for other in self.nodes.iter().map(|other| other.machine).filter(|other| *other != machine) {
+                    if outbound {
+                        self.simulation.lose_packets(machine, other, duration);
+                    }
+                    if inbound {
+                        self.simulation.lose_packets(other, machine, duration);
+                    }
+                }
             }
+            Fault::ShortPause => self.simulation.pause(machine, duration),
+            Fault::DeadConnection => {
+                self.simulation.network().kill_connection(self.nodes[node].address, chance)
+            }
+            Fault::DnsOutage => {
+                self.simulation.network().set_dns_outage(Some(Duration::from_secs(chance.pick(&[0, 10]))));
+            }
+            _ => unreachable!("{fault:?} is not minor"),
         }
     }
 
@@ -209,11 +265,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Repairs all links and disks.
+    /// Repairs all links and disks, and DNS.
     pub fn repair(&mut self) {
         tracing::info!("links and disks are repaired");
         self.faults.repaired_at = None;
         self.simulation.heal();
+        self.simulation.network().set_dns_outage(None);
         for node in self.all() {
             let disk = self.simulation.disk(&self.data_dir(node));
             disk.set_free_bytes(1 << 40);

@@ -9,7 +9,7 @@
 //! - `network`, `disk`, `threads`, `interpose`: what takes the place of the operating system
 //! - [`cluster`]: nodes as operators see them, and what must never be seen of them
 //! - [`faults`]: what happens to them
-//! - the workloads: [`lives`], [`keys`], [`locks`], [`rights`], [`certificates`]
+//! - the workloads: [`lives`], [`keys`], [`locks`], [`rights`], [`certificates`], [`liveness`]
 //! - [`play`]: one seed, and how one that fails is shortened
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
@@ -24,9 +24,10 @@ pub mod faults;
 mod http;
 mod interpose;
 pub mod keys;
+pub mod liveness;
 pub mod lives;
 pub mod locks;
-mod network;
+pub mod network;
 pub mod play;
 pub mod rights;
 pub mod simulation;

@@ -1,8 +1,12 @@
 //! A simulated network that behaves as TCP does: bytes arrive in order or not at all, a receiver that reads nothing holds up
 //! its sender, and whoever speaks to a machine that has restarted is told so.
 //!
-//! A cut link holds what was sent, and delivers it some time after its repair. A machine that loses power says nothing more:
-//! the others notice by their own time limits, or when it is back.
+//! [`Profile`] describes its latency, bandwidth and DNS, and `tcp` how segments cross it. A cut link loses all packets, so what
+//! was sent arrives with the first retransmission after the repair. A machine that loses power sends nothing more: the others
+//! notice by their own timeouts, or when it is back.
+
+mod profile;
+mod tcp;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -19,16 +23,15 @@ use lograft::client::net::{self, Accept, Connection, Stream};
 use lograft_fuzzing::chance::Chance;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+pub use profile::{Path, Profile};
+use tcp::{Bottleneck, Content, Event, Flow, FlowId, Route};
+
 /// What may be under way or unread in one direction of a connection.
 const WINDOW_BYTES: usize = 256 << 10;
 /// The first port that is given to a client.
 const FIRST_CLIENT_PORT: u16 = 40_000;
-/// The longest that a packet usually takes, in microseconds.
-const DELAY_US: u64 = 2_000;
-/// One packet in a hundred takes up to this long.
-const LONG_DELAY_US: u64 = 60_000;
-/// The longest that a sender waits until it tries again after a link was repaired, in microseconds.
-const RETRY_US: u64 = 1_000_000;
+/// No machine has this address.
+const DEAD_ADDRESS: [u8; 4] = [192, 0, 2, 1];
 
 /// The network. Clones are the same one.
 #[derive(Clone, Debug)]
@@ -45,13 +48,23 @@ struct State {
     starts: u64,
     listeners: BTreeMap<SocketAddr, Port>,
     connections: BTreeMap<u64, [End; 2]>,
-    /// By arrival, then in the order in which they were sent.
-    packets: BTreeMap<(Duration, u64), Packet>,
-    /// Packets that wait for the repair of their link, in the order in which they were sent.
-    held: BTreeMap<u64, Packet>,
-    /// Nothing gets from the first to the second.
-    cuts: BTreeSet<(IpAddr, IpAddr)>,
-    sent: u64,
+    /// By time, then in the order in which they were scheduled.
+    events: BTreeMap<(Duration, u64), (FlowId, Event)>,
+    scheduled: u64,
+    profile: Profile,
+    /// The machines with nodes, by their DNS names.
+    names: BTreeMap<String, IpAddr>,
+    nodes: BTreeSet<IpAddr>,
+    /// During an outage of DNS, lookups fail after this long.
+    dns_outage: Option<Duration>,
+    bottlenecks: BTreeMap<Route, Bottleneck>,
+    /// The routes whose queue was full.
+    congested: BTreeSet<Route>,
+    /// These lose all packets until they are repaired.
+    cuts: BTreeSet<Route>,
+    lossy_until: BTreeMap<Route, Duration>,
+    /// These lose all packets for good, as when a firewall has dropped their state.
+    dead_connections: BTreeSet<u64>,
     next_connection: u64,
     hash: u64,
     is_encrypted: bool,
@@ -84,25 +97,7 @@ struct End {
     reader: Option<Waker>,
     /// Of the other end, which waits for room here.
     writer: Option<Waker>,
-    /// When the last packet to this end arrives.
-    last_arrival: Duration,
-}
-
-#[derive(Debug)]
-struct Packet {
-    connection: u64,
-    /// The end to which it goes.
-    to: usize,
-    content: Content,
-}
-
-#[derive(Debug)]
-enum Content {
-    Connect,
-    Accepted,
-    Bytes(Vec<u8>),
-    Finish,
-    Reset(ErrorKind),
+    incoming: Flow,
 }
 
 impl End {
@@ -111,7 +106,7 @@ impl End {
             address,
             start,
             is_connected: false,
-            is_open: true,
+            is_open: false,
             has_finished: false,
             received: VecDeque::new(),
             outstanding: 0,
@@ -119,7 +114,7 @@ impl End {
             broken: None,
             reader: None,
             writer: None,
-            last_arrival: Duration::ZERO,
+            incoming: Flow::default(),
         }
     }
 
@@ -130,76 +125,69 @@ impl End {
 }
 
 impl State {
-    fn send(&mut self, connection: u64, to: usize, content: Content) {
-        self.sent += 1;
-        let delay_us = if self.chance.percent(1) {
-            self.chance.below(LONG_DELAY_US)
+    fn path(&self, (from, to): Route) -> Path {
+        let is_between_nodes = self.nodes.contains(&from) && self.nodes.contains(&to);
+        if from == to {
+            Path::LOCAL
+        } else if is_between_nodes {
+            self.profile.nodes
         } else {
-            self.chance.between(100, DELAY_US)
-        };
-        let number = self.sent;
-        self.deliver_at(
-            self.now + Duration::from_micros(delay_us),
-            number,
-            Packet { connection, to, content },
-        );
-    }
-
-    fn deliver_at(&mut self, arrival: Duration, number: u64, packet: Packet) {
-        let Some(ends) = self.connections.get_mut(&packet.connection) else { return };
-        let end = &mut ends[packet.to];
-        end.last_arrival = end.last_arrival.max(arrival);
-        self.packets.insert((end.last_arrival, number), packet);
-    }
-
-    fn link_to(&self, connection: u64, to: usize) -> Option<(IpAddr, IpAddr)> {
-        let ends = self.connections.get(&connection)?;
-        Some((ends[1 - to].address.ip(), ends[to].address.ip()))
-    }
-
-    fn arrive(&mut self, packet: Packet, woken: &mut Vec<Waker>) {
-        let Packet { connection, to, content } = packet;
-        let Some(ends) = self.connections.get_mut(&connection) else { return };
-        let address = ends[to].address;
-        let Some(start) = self.powered.get(&address.ip()).copied() else { return };
-        if let Content::Connect = content {
-            ends[to].start = start;
-            let Some(port) = self.listeners.get_mut(&address) else {
-                return self.send(connection, 1 - to, Content::Reset(ErrorKind::ConnectionRefused));
-            };
-            port.waiting.push_back(connection);
-            woken.extend(port.waker.take());
-            return self.send(connection, 1 - to, Content::Accepted);
+            self.profile.clients
         }
-        let end = &mut ends[to];
-        if !end.is_open || end.start != start {
-            // Nobody knows the connection any more.
-            if !matches!(content, Content::Reset(_)) {
-                self.send(connection, 1 - to, Content::Reset(ErrorKind::ConnectionReset));
-            }
-            return;
-        }
+    }
+
+    /// Why the receiving host answers this segment with a reset, if it does.
+    fn rejection(&self, id: FlowId, content: &Content) -> Option<ErrorKind> {
+        let end = &self.connections[&id.connection][id.to];
+        let is_known = end.is_open && self.powered.get(&end.address.ip()) == Some(&end.start);
         match content {
-            Content::Connect => {}
+            Content::Connect => {
+                (!self.listeners.contains_key(&end.address)).then_some(ErrorKind::ConnectionRefused)
+            }
+            Content::Reset(_) => None,
+            Content::Accepted | Content::Bytes(_) | Content::Finish => {
+                (!is_known).then_some(ErrorKind::ConnectionReset)
+            }
+        }
+    }
+
+    /// Hands the next segment of a flow to its end.
+    fn arrive(&mut self, id: FlowId, content: Content, woken: &mut Vec<Waker>) {
+        self.mix(id, &content);
+        let ends = self.connections.get_mut(&id.connection).expect("it is in use");
+        let end = &mut ends[id.to];
+        woken.extend(end.reader.take());
+        match content {
+            Content::Connect => {
+                (end.start, end.is_open, end.is_connected) = (self.powered[&end.address.ip()], true, true);
+                let port = self.listeners.get_mut(&end.address).expect("it was not rejected");
+                port.waiting.push_back(id.connection);
+                woken.extend(port.waker.take());
+                self.send(id.reverse(), Content::Accepted);
+            }
             Content::Accepted => end.is_connected = true,
             Content::Bytes(bytes) => end.received.extend(bytes),
             Content::Finish => end.is_finished = true,
-            Content::Reset(why) => end.breaks(why, woken),
+            Content::Reset(why) => {
+                end.breaks(why, woken);
+                let other = &mut ends[1 - id.to];
+                other.incoming.abort();
+                woken.extend(other.writer.take());
+            }
         }
-        woken.extend(end.reader.take());
     }
 
-    fn mix(&mut self, at: Duration, packet: &Packet) {
-        let (kind, bytes): (u64, &[u8]) = match &packet.content {
+    fn mix(&mut self, id: FlowId, content: &Content) {
+        let (kind, bytes): (u64, &[u8]) = match content {
             Content::Connect => (1, &[]),
             Content::Accepted => (2, &[]),
             Content::Bytes(bytes) => (3, bytes),
             Content::Finish => (4, &[]),
             Content::Reset(_) => (5, &[]),
         };
-        let time = u64::try_from(at.as_nanos()).unwrap_or(u64::MAX);
+        let time = u64::try_from(self.now.as_nanos()).unwrap_or(u64::MAX);
         let content = if self.is_encrypted { bytes.len() as u64 } else { crc32c::crc32c(bytes).into() };
-        for number in [time, packet.connection, packet.to as u64, kind, content] {
+        for number in [time, id.connection, id.to as u64, kind, content] {
             self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x0100_0000_01b3_9e37);
         }
     }
@@ -215,10 +203,17 @@ impl Network {
             starts: 0,
             listeners: BTreeMap::new(),
             connections: BTreeMap::new(),
-            packets: BTreeMap::new(),
-            held: BTreeMap::new(),
+            events: BTreeMap::new(),
+            scheduled: 0,
+            profile: Profile::PLAIN,
+            names: BTreeMap::new(),
+            nodes: BTreeSet::new(),
+            dns_outage: None,
+            bottlenecks: BTreeMap::new(),
+            congested: BTreeSet::new(),
             cuts: BTreeSet::new(),
-            sent: 0,
+            lossy_until: BTreeMap::new(),
+            dead_connections: BTreeSet::new(),
             next_connection: 0,
             hash: 0,
             is_encrypted: false,
@@ -263,25 +258,54 @@ impl Network {
         self.state().cuts.insert((from, to));
     }
 
-    /// Repairs all links. What was held arrives once its senders try again.
+    /// Repairs all links.
     pub(crate) fn heal(&self) {
+        self.state().cuts.clear();
+    }
+
+    pub(crate) fn profile(&self) -> Profile {
+        self.state().profile
+    }
+
+    pub(crate) fn set_profile(&self, profile: Profile) {
+        self.state().profile = profile;
+    }
+
+    /// Registers the machine of a node under a DNS name.
+    pub(crate) fn add_node(&self, name: String, machine: IpAddr) {
         let mut state = self.state();
-        let cuts = std::mem::take(&mut state.cuts);
-        let mut late = std::mem::take(&mut state.held);
-        // What was sent later, and is still under way, must not overtake it.
-        let is_late = |packet: &Packet| {
-            state.link_to(packet.connection, packet.to).is_some_and(|link| cuts.contains(&link))
+        state.names.insert(name, machine);
+        state.nodes.insert(machine);
+    }
+
+    /// Makes lookups fail after this long; `None` ends the outage.
+    pub(crate) fn set_dns_outage(&self, fails_after: Option<Duration>) {
+        self.state().dns_outage = fails_after;
+    }
+
+    /// Loses all packets from one machine to another for a while.
+    pub(crate) fn lose_packets(&self, from: IpAddr, to: IpAddr, duration: Duration) {
+        let state = &mut *self.state();
+        state.lossy_until.insert((from, to), state.now + duration);
+    }
+
+    /// Silently drops all further packets of one connection between this machine and another node.
+    pub(crate) fn kill_connection(&self, machine: IpAddr, chance: &mut Chance) {
+        let state = &mut *self.state();
+        let is_candidate = |ends: &[End; 2]| {
+            ends.iter().all(|end| end.is_open && state.nodes.contains(&end.address.ip()))
+                && ends.iter().any(|end| end.address.ip() == machine)
         };
-        let under_way: Vec<_> =
-            state.packets.iter().filter(|(_, packet)| is_late(packet)).map(|(key, _)| *key).collect();
-        for key in under_way {
-            late.extend(state.packets.remove(&key).map(|packet| (key.1, packet)));
+        let candidates = state.connections.iter().filter(|(_, ends)| is_candidate(ends));
+        let candidates: Vec<u64> = candidates.map(|(connection, _)| *connection).collect();
+        if !candidates.is_empty() {
+            state.dead_connections.insert(chance.pick(&candidates));
         }
-        let retry = Duration::from_micros(state.chance.below(RETRY_US));
-        let arrival = state.now + retry;
-        for (number, packet) in late {
-            state.deliver_at(arrival, number, packet);
-        }
+    }
+
+    /// The payload that one machine has sent to another so far.
+    pub(crate) fn bytes_sent(&self, from: IpAddr, to: IpAddr) -> u64 {
+        self.state().bottlenecks.get(&(from, to)).map_or(0, |bottleneck| bottleneck.bytes)
     }
 
     /// Delivers what arrives until then.
@@ -290,19 +314,15 @@ impl Network {
         {
             let state = &mut *self.state();
             state.now = now;
-            while let Some(next) = state.packets.first_entry().filter(|next| next.key().0 <= now) {
-                let ((at, number), packet) = next.remove_entry();
-                let link = state.link_to(packet.connection, packet.to);
-                if link.is_some_and(|link| state.cuts.contains(&link)) {
-                    state.held.insert(number, packet);
-                    continue;
-                }
-                state.mix(at, &packet);
-                state.arrive(packet, &mut woken);
+            for route in std::mem::take(&mut state.congested) {
+                state.transmit(route);
             }
-            // A connection that both sides have closed is forgotten once nothing more is on its way. To look for
-            // those in each step would take longer than the step.
-            if now.subsec_millis() == 0 && state.packets.is_empty() && state.held.is_empty() {
+            while let Some(next) = state.events.first_entry().filter(|next| next.key().0 <= now) {
+                let (id, event) = next.remove();
+                state.handle(id, event, &mut woken);
+            }
+            // Once a second, because the search takes longer than a step.
+            if now.subsec_millis() == 0 {
                 state.connections.retain(|_, ends| ends.iter().any(|end| end.is_open));
             }
         }
@@ -316,8 +336,20 @@ impl Network {
 }
 
 impl net::Network for Network {
-    fn lookup(&self, _authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
-        std::future::ready(Err(io::Error::new(ErrorKind::NotFound, "no machine has this name"))).boxed()
+    fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+        let state = self.state();
+        let (name, port) = authority.rsplit_once(':').expect("it has a port");
+        let port = port.parse().expect("the port is a number");
+        let found = match state.names.get(name) {
+            _ if state.dns_outage.is_some() => Err(io::Error::other("temporary failure in name resolution")),
+            None => Err(io::Error::new(ErrorKind::NotFound, "no machine has this name")),
+            Some(machine) => {
+                let dead = state.profile.has_dead_addresses.then_some(DEAD_ADDRESS.into());
+                Ok(dead.into_iter().chain([*machine]).map(|ip| SocketAddr::new(ip, port)).collect())
+            }
+        };
+        let delay = state.dns_outage.or(state.profile.dns_delay).unwrap_or_default();
+        tokio::time::sleep(delay).map(|()| found).boxed()
     }
 
     fn connect(&self, to: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
@@ -327,8 +359,10 @@ impl net::Network for Network {
         let port = FIRST_CLIENT_PORT + u16::try_from(connection % 20_000).expect("it is small");
         let start = state.powered.get(&state.current).copied().unwrap_or_default();
         let from = SocketAddr::new(state.current, port);
-        state.connections.insert(connection, [End::new(from, start), End::new(to, 0)]);
-        state.send(connection, 1, Content::Connect);
+        state
+            .connections
+            .insert(connection, [End { is_open: true, ..End::new(from, start) }, End::new(to, 0)]);
+        state.send(FlowId { connection, to: 1 }, Content::Connect);
         let stream = self.open(connection, 0);
         let network = self.clone();
         async move {
@@ -403,18 +437,15 @@ struct Socket {
 }
 
 impl Socket {
-    fn with<T>(&self, act: impl FnOnce(&mut State, &mut End, &mut End) -> T) -> T {
-        let state = &mut *self.network.state();
-        let mut ends = state.connections.remove(&self.connection).expect("this end is open");
-        let [client, server] = &mut ends;
-        let done = if self.side == 0 { act(state, client, server) } else { act(state, server, client) };
-        state.connections.insert(self.connection, ends);
-        done
+    fn with<T>(&self, act: impl FnOnce(&mut End, &mut End) -> T) -> T {
+        let mut state = self.network.state();
+        let [client, server] = state.connections.get_mut(&self.connection).expect("this end is open");
+        if self.side == 0 { act(client, server) } else { act(server, client) }
     }
 
     /// Sends something to the other end.
     fn send(&self, content: Content) {
-        self.network.state().send(self.connection, 1 - self.side, content);
+        self.network.state().send(FlowId { connection: self.connection, to: 1 - self.side }, content);
     }
 }
 
@@ -424,7 +455,7 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (result, writer) = self.with(|_, own, _| {
+        let (result, writer) = self.with(|own, _| {
             if own.received.is_empty() {
                 if let Some(why) = own.broken {
                     return (Poll::Ready(Err(why.into())), None);
@@ -453,7 +484,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = self.with(|_, own, other| {
+        let written = self.with(|own, other| {
             if own.broken.is_some() || own.has_finished {
                 return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
             }
@@ -477,7 +508,7 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let has_finished = self.with(|_, own, _| std::mem::replace(&mut own.has_finished, true));
+        let has_finished = self.with(|own, _| std::mem::replace(&mut own.has_finished, true));
         if !has_finished {
             self.send(Content::Finish);
         }
@@ -487,11 +518,11 @@ impl AsyncWrite for Socket {
 
 impl Connection for Socket {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
-        Ok(self.with(|_, _, other| other.address))
+        Ok(self.with(|_, other| other.address))
     }
 
     fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
-        self.with(|_, own, _| match own.received.front() {
+        self.with(|own, _| match own.received.front() {
             Some(first) => {
                 buffer.put_slice(&[*first]);
                 Poll::Ready(Ok(1))
@@ -510,10 +541,10 @@ impl Connection for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        let says = self.with(|state, own, _| {
+        let says = self.with(|own, other| {
             own.is_open = false;
-            // A machine without power sends nothing.
-            if state.powered.get(&own.address.ip()) != Some(&own.start) {
+            if !own.is_connected || own.broken.is_some() {
+                other.incoming.abort();
                 return None;
             }
             let is_read = own.received.is_empty();

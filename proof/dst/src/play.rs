@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
+use crate::network::Profile;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, certificates, keys, lives, locks, rights};
+use crate::{Violation, certificates, keys, liveness, lives, locks, rights};
 
 /// After so much real time, a seed is taken not to end. One takes seconds.
 const ENDLESS: Duration = Duration::from_secs(600);
@@ -34,11 +35,23 @@ pub enum Workload {
     Rights,
     /// Nodes and clients speak TLS, and get the certificates of another authority
     Certificates,
+    /// Leaders are lost, and a successor must serve within a small bound
+    Failover,
+    /// Brief losses, short pauses and slow links must cause no election
+    Stability,
 }
 
 impl Workload {
     /// All of them.
-    pub const ALL: [Self; 5] = [Self::Lives, Self::Keys, Self::Locks, Self::Rights, Self::Certificates];
+    pub const ALL: [Self; 7] = [
+        Self::Lives,
+        Self::Keys,
+        Self::Locks,
+        Self::Rights,
+        Self::Certificates,
+        Self::Failover,
+        Self::Stability,
+    ];
 
     /// As it is called on the command line.
     pub fn name(self) -> &'static str {
@@ -48,6 +61,8 @@ impl Workload {
             Self::Locks => "locks",
             Self::Rights => "rights",
             Self::Certificates => "certificates",
+            Self::Failover => "failover",
+            Self::Stability => "stability",
         }
     }
 
@@ -59,6 +74,8 @@ impl Workload {
             Self::Locks => locks::run(cluster, chance),
             Self::Rights => rights::run(cluster, chance),
             Self::Certificates => certificates::run(cluster, chance),
+            Self::Failover => liveness::failover(cluster, chance),
+            Self::Stability => liveness::stability(cluster, chance),
         }
     }
 }
@@ -104,6 +121,9 @@ impl Scenario {
         let run = move || {
             let network = if workload == Workload::Rights { ONE_MACHINE } else { NETWORK };
             let mut cluster = Cluster::new(seed, Trace::new(log), network);
+            if network != ONE_MACHINE {
+                cluster.set_profile(Profile::draw(&mut Chance::new(seed, 6)));
+            }
             cluster.faults.only = faults;
             // Also the panic of a task that nobody waits for is a violation.
             let verdict = cluster.verdict.clone();

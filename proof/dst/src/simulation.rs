@@ -291,6 +291,20 @@ impl Simulation {
         self.network.cut(self.machines[from.0].address, self.machines[to.0].address);
     }
 
+    /// Loses all packets from one machine to another for a while.
+    pub fn lose_packets(&mut self, from: MachineId, to: MachineId, duration: Duration) {
+        self.network.lose_packets(self.machines[from.0].address, self.machines[to.0].address, duration);
+    }
+
+    /// The payload that one machine has sent to another so far, in bytes.
+    pub fn bytes_sent(&self, from: MachineId, to: MachineId) -> u64 {
+        self.network.bytes_sent(self.machines[from.0].address, self.machines[to.0].address)
+    }
+
+    pub(crate) fn network(&self) -> &Network {
+        &self.network
+    }
+
     /// Repairs all links.
     pub fn heal(&mut self) {
         self.network.heal();

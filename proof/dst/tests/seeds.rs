@@ -46,6 +46,16 @@ fn certificates_change_and_those_that_have_ended_open_nothing() {
 }
 
 #[test]
+fn a_leader_serves_soon_after_a_majority_is_connected() {
+    pass("failover");
+}
+
+#[test]
+fn a_minor_disturbance_causes_no_election() {
+    pass("stability");
+}
+
+#[test]
 fn a_seed_always_plays_the_same() {
     for workload in ["locks", "certificates"] {
         let play = || run(&[workload, "--play", "1", "--json", "--faults", "2", "3", "5", "8"]);
