@@ -553,6 +553,25 @@ fn closed_output_never_changes_the_exit_code() {
 }
 
 #[test]
+fn endless_commands_exit_with_the_reader_of_their_output() {
+    let node = Solo::start();
+    assert!(node.run(&["lease", "grant", "1h", "--id", "7"]).status.success());
+    assert!(node.run(&["set", "k/1", "v"]).status.success());
+    let mut candidate = lograft(&["elect", "job", "me", "--endpoints", &node.endpoint])
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    for line in ["lease keep-alive 7", "watch k/1 --initial", "elect job"] {
+        let arguments: Vec<_> = line.split(' ').chain(["--endpoints", &*node.endpoint]).collect();
+        let mut child = lograft(&arguments).stdout(Stdio::piped()).spawn().unwrap();
+        std::io::Read::read_exact(&mut child.stdout.take().unwrap(), &mut [0]).unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(OK), "{line}");
+    }
+    candidate.kill().unwrap();
+    candidate.wait().unwrap();
+}
+
+#[test]
 fn every_path_argument_names_a_dangling_symlink() {
     let dir = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("volume/data", dir.path().join("link")).unwrap();

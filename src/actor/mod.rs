@@ -485,8 +485,11 @@ impl Actor {
             PeerEvent::Event(event) => {
                 if let Event::LinkLost { to } = event {
                     turn.lost_links.push(to);
-                } else if let Event::ForwardDone { id, result: Ok(_) } = event {
-                    self.slow.forward_done(id);
+                } else if let Event::ForwardDone { id, result: Ok(_) } = event
+                    && let Some(token) = self.node.forwarding_client(id)
+                    && let Some(request) = self.requests.get_mut(token.0)
+                {
+                    request.timing.leader_done_at = Some(Instant::now());
                 }
                 turn.events.push(event);
             }
@@ -553,7 +556,6 @@ impl Actor {
             if let Some(client) = forward.client.and_then(|token| self.requests.get_mut(token.0)) {
                 forward.traceparent = client.trace.as_ref().map(Trace::traceparent);
                 forward.tenant = client.permit.tenant().get();
-                self.slow.forward_sent(&mut client.timing, id);
             }
             if self.outlets.push_forward(forward).is_err() {
                 self.own_events.push(Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });

@@ -4,13 +4,12 @@
 //! Each node logs the stages that it can see. For a forwarded write, the follower names the leader, and the leader names
 //! the member that held up the quorum. The actor logs, so a request appears even if its client has given up.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::Command;
-use lograft_node::{ClientRequest, Consistency, ForwardId, ForwardRequest, Node, Status};
+use lograft_node::{ClientRequest, Consistency, ForwardRequest, Node, Status};
 use lograft_types::NodeId;
 use tokio::time::Instant;
 use tracing::warn;
@@ -37,8 +36,8 @@ pub(super) struct Timing {
     method: Method,
     sent_at: Instant,
     taken_at: Instant,
-    /// The latest attempt to forward it to the leader.
-    forward: Option<ForwardId>,
+    /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
+    pub(super) leader_done_at: Option<Instant>,
 }
 
 impl Method {
@@ -91,7 +90,7 @@ pub(super) fn log(method: &str, total: Duration, stage: (&str, Duration, Option<
 impl Timing {
     /// Starts timing a client's request that entered the mailbox at `sent_at`.
     pub(super) fn client(request: &ClientRequest, sent_at: Instant) -> Self {
-        Self { method: Method::new(request), sent_at, taken_at: Instant::now(), forward: None }
+        Self { method: Method::new(request), sent_at, taken_at: Instant::now(), leader_done_at: None }
     }
 
     /// Starts timing a follower's request that entered the mailbox at `sent_at`.
@@ -103,7 +102,7 @@ impl Timing {
             ForwardRequest::HandOver(_) => Method::Quorum("TransferLeadership"),
             ForwardRequest::Change(_) => Method::Quorum("MemberChange"),
         };
-        Self { method, sent_at, taken_at: Instant::now(), forward: None }
+        Self { method, sent_at, taken_at: Instant::now(), leader_done_at: None }
     }
 }
 
@@ -133,13 +132,11 @@ pub(super) struct SlowRequests {
     metrics: Arc<Metrics>,
     /// The current leader, and since when this node has known it.
     leader: Option<(NodeId, Instant)>,
-    /// The forwarded writes of open requests, and when the leader responded.
-    forwards: BTreeMap<ForwardId, Option<Instant>>,
 }
 
 impl SlowRequests {
     pub(super) const fn new(metrics: Arc<Metrics>) -> Self {
-        Self { metrics, leader: None, forwards: BTreeMap::new() }
+        Self { metrics, leader: None }
     }
 
     /// Records the leader as of the turn that began at `now`.
@@ -149,40 +146,17 @@ impl SlowRequests {
         }
     }
 
-    /// Records that a write was sent to the leader.
-    pub(super) fn forward_sent(&mut self, timing: &mut Timing, id: ForwardId) {
-        if let Some(earlier) = timing.forward.replace(id) {
-            self.forwards.remove(&earlier);
-        }
-        self.forwards.insert(id, None);
-    }
-
-    /// Records that the leader has applied a forwarded write.
-    pub(super) fn forward_done(&mut self, id: ForwardId) {
-        if let Some(done_at) = self.forwards.get_mut(&id) {
-            *done_at = Some(Instant::now());
-        }
-    }
-
     /// Logs a request that is answered `now`, if it was slow. `batch`: the batch that has committed it, on a leader.
-    pub(super) fn finish(&mut self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
-        let done_at = timing.forward.and_then(|id| self.forwards.remove(&id)).flatten();
+    pub(super) fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
         let total = now.saturating_duration_since(timing.sent_at);
         self.metrics.if_slow(total, timing.method.is_write(), |others| {
-            let stages = self.stages(timing, batch, done_at, &node.status(), now);
+            let stages = self.stages(timing, batch, &node.status(), now);
             log(timing.method.name(), total, slowest(timing.sent_at, stages), others);
         });
     }
 
     /// The stages that a request went through, in order.
-    fn stages(
-        &self,
-        timing: &Timing,
-        batch: Option<&Batch>,
-        done_at: Option<Instant>,
-        status: &Status,
-        now: Instant,
-    ) -> Vec<Stage> {
+    fn stages(&self, timing: &Timing, batch: Option<&Batch>, status: &Status, now: Instant) -> Vec<Stage> {
         let local = |stage, until| (stage, until, Some(status.name.clone()));
         let mut stages = vec![local("mailbox", timing.taken_at)];
         if matches!(timing.method, Method::Local(_)) {
@@ -197,7 +171,8 @@ impl SlowRequests {
             stages.push(("majority", now, unacknowledged(status).filter(|_| timing.method.is_write())));
         } else {
             let leader = status.members.iter().find(|member| Some(member.id) == status.leader);
-            stages.push(("leader", done_at.unwrap_or(now), leader.map(|leader| leader.name.clone())));
+            let done_at = timing.leader_done_at.unwrap_or(now);
+            stages.push(("leader", done_at, leader.map(|leader| leader.name.clone())));
         }
         stages.push(local("apply", now));
         stages

@@ -476,7 +476,7 @@ impl From<RequestError> for ApiError {
             | RequestError::NothingApplied
             | RequestError::SnapshotFailed { .. } => (Code::Unavailable, None),
         };
-        let disk_full = matches!(error, RequestError::DiskFull { .. });
+        let disk_full = error.write_blocker() == Some(WriteBlocker::DiskFull);
         let needs_upgrade = matches!(error, RequestError::NotUnderstood { .. });
         Self { disk_full, needs_upgrade, ..Self::new(code, error.to_string(), certainty) }
     }

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use tracing::warn;
-
-use super::Api;
 use crate::config::HttpUrl;
 use crate::port::Audience;
 use crate::proto::v1;
@@ -26,13 +23,6 @@ struct AddressGroup {
     tls: Option<Arc<Tls>>,
 }
 
-impl AddressGroup {
-    /// A URL without TLS that other machines can reach.
-    fn exposed_url(&self) -> Option<&HttpUrl> {
-        self.urls.iter().find(|url| !url.is_tls() && !url.is_loopback())
-    }
-}
-
 impl Exposure {
     /// Adds a port.
     pub(crate) fn with(mut self, of: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
@@ -51,23 +41,14 @@ impl Exposure {
         self.ports.iter().map(status).collect()
     }
 
-    /// The warning for a node with auth enabled whose peer port accepts plaintext from other machines. Such a port is
-    /// trusted, so it bypasses authentication.
-    fn auth_bypass_warning(&self) -> Option<String> {
-        let url = self.ports.iter().find(|port| port.of == Audience::Peers.as_str())?.exposed_url()?;
-        Some(format!(
-            "auth is enabled, but the peer port {url} has no TLS: any client that reaches it can act as a member and \
-             bypass all permissions; use https:// with --peer-cert-file"
-        ))
-    }
-
     /// What is unsafe, or will soon not work any more.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let of_port = |port: &AddressGroup| {
             let of = port.of;
-            let open = port.exposed_url().map(|url| {
+            let despite = if of == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
+            let open = port.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()).map(|url| {
                 format!(
-                    "{url} for {of} has no TLS: whoever reaches that port can read and change everything; use https://"
+                    "{url} for {of} has no TLS: whoever reaches that port can read and change everything{despite}; use https://"
                 )
             });
             let of_files = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
@@ -75,26 +56,6 @@ impl Exposure {
                 .chain(of_files.into_iter().map(move |warning| format!("TLS for {of}: {warning}")))
         };
         self.ports.iter().flat_map(of_port).collect()
-    }
-}
-
-impl Api {
-    /// [`Exposure::auth_bypass_warning`], while auth is enabled.
-    pub(super) fn auth_bypass_warning(&self) -> Option<String> {
-        self.handle.feed().guard().and_then(|_| self.exposure.auth_bypass_warning())
-    }
-
-    /// Logs [`Exposure::auth_bypass_warning`] once, as soon as auth is enabled.
-    pub(crate) async fn log_auth_bypass(self) {
-        let mut changes = self.handle.feed().rights_changes();
-        loop {
-            if let Some(warning) = self.auth_bypass_warning() {
-                return warn!("{warning}");
-            }
-            if changes.changed().await.is_err() {
-                return;
-            }
-        }
     }
 }
 
@@ -111,7 +72,8 @@ mod tests {
             (Audience::Clients, "http://0.0.0.0:2379", false),
         ] {
             let exposure = Exposure::default().with(of.as_str(), &[HttpUrl::parse(url).unwrap()], None);
-            assert_eq!(exposure.auth_bypass_warning().is_some(), warns, "{url}");
+            let count = exposure.warnings().iter().filter(|warning| warning.contains("auth enabled")).count();
+            assert_eq!(count, usize::from(warns), "{url}");
         }
     }
 }

@@ -365,7 +365,6 @@ impl Api {
         let status = convert::status_response(self.status_with_blockers().await?, self.version);
         let disk_usage = if status.disk_full { self.disk_usage().await } else { None };
         let (ports, mut warnings) = (self.exposure.ports(), self.exposure.warnings());
-        warnings.extend(self.auth_bypass_warning());
         warnings.extend(self.handle.feed().guard().and_then(|access| auth::last_token_warning(&access)));
         warnings.extend_from_slice(&self.startup_warnings);
         let metrics = self.handle.metrics();

@@ -314,7 +314,8 @@ impl Drop for Audit {
 impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
-        let file = file.map_err(|error| lograft_client::file::explain(path, error))?;
+        // Only after a failure: opening a dangling link creates its target.
+        let file = file.or_else(|error| lograft_client::file::check_symlinks(path).and(Err(error)))?;
         let metadata = file.metadata()?;
         Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
     }

@@ -33,6 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{info, warn};
 
 use crate::client::net::REDIAL_INTERVAL;
+use crate::observe::rate_limited_log::RecentLines;
 use crate::observe::sanitize::sanitize;
 use crate::peer::Dialer;
 use crate::proto::v1;
@@ -111,6 +112,8 @@ pub struct FounderInfo {
 pub struct Caller {
     /// Its name.
     pub name: String,
+    /// Its cluster.
+    pub cluster: ClusterId,
     /// Where it may be.
     pub peer_urls: Vec<String>,
     /// The member that it looks for.
@@ -158,11 +161,16 @@ enum JoinAnswer {
 }
 
 impl Caller {
-    /// The sender of a handshake. `None`: an older version, which does not say where it is.
+    /// The sender of a handshake. `None`: it does not say where it is.
     pub(crate) fn of(hello: &v1::HandshakeRequest) -> Option<Self> {
         let name = sanitize(&hello.name, MAX_NAME_BYTES);
         let (peer_urls, wants) = (hello.peer_urls.clone(), NodeId::new(hello.to));
-        (!peer_urls.is_empty()).then_some(Self { name, peer_urls, wants })
+        (!peer_urls.is_empty()).then_some(Self {
+            name,
+            cluster: ClusterId::new(hello.cluster_id),
+            peer_urls,
+            wants,
+        })
     }
 }
 
@@ -239,20 +247,25 @@ impl Newcomer {
 
     /// Asks a node that looks for a member here whether this node is that member. `None`: it is not, or nobody knows.
     pub async fn ask_caller(&self, caller: Caller) -> Option<Result<JoinResult, JoinRefusal>> {
-        let Caller { name: member, peer_urls, wants } = caller;
+        let Caller { name: member, cluster, peer_urls, wants } = caller;
+        if !self.dialer.may_be(&self.name, cluster) {
+            return None;
+        }
         // Some of its URLs may be out of date, and silent.
         let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.question()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
+            // The caller was authenticated for this cluster only.
+            let answer = answer.ok().filter(|response| response.cluster_id == cluster.get());
             match answer.map(|response| self.understand(response)) {
-                Ok(JoinAnswer::Joined(joined)) if joined.identity.node == wants => {
+                Some(JoinAnswer::Joined(joined)) if joined.identity.node == wants => {
                     return Some(Ok(JoinResult::Joined(joined)));
                 }
-                Ok(JoinAnswer::Refused(reason, id)) if id == wants => {
+                Some(JoinAnswer::Refused(reason, id)) if id == wants => {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
                 // The clients of that member would find an empty cluster here.
-                Ok(JoinAnswer::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
+                Some(JoinAnswer::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
                     let reason = format!(
                         "its cluster has member {wants} at this address, whose name is not {}: start this node with the name that \
                          `lograft member list` shows there, or remove that member, or choose another peer URL",
@@ -261,13 +274,13 @@ impl Newcomer {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
                 // A wrong address in another cluster must not stop this one.
-                Ok(
+                Some(
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
                     | JoinAnswer::MayFound { .. }
                     | JoinAnswer::Nothing(_),
                 )
-                | Err(_) => {}
+                | None => {}
             }
         }
         None
@@ -500,28 +513,34 @@ pub struct NewcomerService {
     pub others: Vec<String>,
     /// Where nodes go that look for somebody here.
     pub callers: mpsc::Sender<Caller>,
+    /// The ignored callers that were logged recently.
+    pub(crate) ignored: Arc<RecentLines>,
 }
 
 impl NewcomerService {
-    /// Checks that the caller's certificate, if it has one, is for the name in its request.
-    fn authenticate<T>(request: &Request<T>, name: &str) -> Result<(), Status> {
+    /// Checks that the caller's certificate, if it has one, is for the name and the cluster in its request.
+    fn authenticate<T>(request: &Request<T>, name: &str, cluster: Option<ClusterId>) -> Result<(), Status> {
         match request.extensions().get::<Arc<Certificate>>() {
-            Some(certificate) if !certificate.is_of(name, None) => Err(Status::permission_denied(format!(
-                "the certificate is for {certificate}, not for {}",
-                sanitize(name, MAX_NAME_BYTES)
-            ))),
+            Some(certificate) if !certificate.is_of(name, cluster) => Err(Status::permission_denied(
+                format!("the certificate is for {certificate}, not for {}", sanitize(name, MAX_NAME_BYTES)),
+            )),
             Some(_) | None => Ok(()),
         }
     }
 
-    /// Whether the sender of a handshake may decide which cluster this node belongs to.
-    fn trusts(&self, request: &Request<v1::HandshakeRequest>) -> bool {
-        let (hello, certificate) = (request.get_ref(), request.extensions().get::<Arc<Certificate>>());
-        // A member that was added to this very cluster later can keep it from being bootstrapped a second time.
-        let cluster = ClusterId::new(hello.cluster_id);
-        let is_later_member = self.would_found == Some(cluster)
-            && certificate.is_none_or(|certificate| certificate.is_of_cluster(cluster));
-        self.others.is_empty() || self.others.contains(&hello.name) || is_later_member
+    /// Whether the authenticated sender of a handshake may decide which cluster this node belongs to.
+    fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
+        let is_listed = self.others.contains(&caller.name);
+        match self.would_found {
+            _ if self.others.is_empty() => true,
+            None => is_listed,
+            // A member that was added later keeps the cluster from being bootstrapped a second time. Over TLS it needs a
+            // certificate that is bound to the cluster, because any server of the CA can claim the cluster's id.
+            Some(own) => {
+                caller.cluster == own
+                    && (is_listed || certificate.is_none_or(|shown| shown.is_of_cluster(own)))
+            }
+        }
     }
 
     fn not_yet() -> Status {
@@ -534,7 +553,7 @@ type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 #[tonic::async_trait]
 impl Raft for NewcomerService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        Self::authenticate(&request, &request.get_ref().name)?;
+        Self::authenticate(&request, &request.get_ref().name, None)?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
             cluster_id: self.would_found.map_or(0, ClusterId::get),
@@ -551,11 +570,21 @@ impl Raft for NewcomerService {
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         let hello = request.get_ref();
-        Self::authenticate(&request, &hello.name)?;
+        Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
         // A member that is known at another address may be looked for anywhere.
-        if let Some(caller) = Caller::of(hello).filter(|_| !hello.is_search && self.trusts(&request)) {
+        let Some(caller) = Caller::of(hello).filter(|_| !hello.is_search) else {
+            return Err(Self::not_yet());
+        };
+        if self.trusts(&caller, request.extensions().get()) {
             // If too many wait, this one calls again. Nobody listens any more once the node knows what it is.
             let _ = self.callers.try_send(caller);
+        } else if self.ignored.is_news(caller.name.clone()) {
+            warn!(
+                caller = caller.name,
+                cluster = %caller.cluster,
+                "ignoring a node that expects a member at this address; if this node belongs to that cluster, list the caller \
+                 with its current peer URL in --initial-cluster"
+            );
         }
         Err(Self::not_yet())
     }

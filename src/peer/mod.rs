@@ -28,6 +28,7 @@ pub(crate) use gate::{Gate, MAX_UNAUTHENTICATED_BYTES};
 pub use introduction::OwnIntroduction;
 pub use link::Link;
 pub(crate) use neighbours::Neighbours;
+pub(crate) use proof::Listed;
 pub use service::RaftService;
 pub use supervisor::Supervisor;
 pub use transfer::Courier;

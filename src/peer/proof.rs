@@ -6,9 +6,9 @@
 //! the members that the node does know must say that there is a member of that name ([`Registry`]): the authority may have
 //! made certificates for others, too, and for members that were removed. But those who answer may lag as well. Only a
 //! majority has one among them that knows a later configuration. If fewer answer, and none of them knows the name, a
-//! certificate that is bound to this cluster is enough, or one for a name that the operator has listed, because a refusal
-//! could cost the cluster its only majority. That does not hold for a node that is confirmed to be current over the links
-//! that it has: anybody can keep the others from taking a new connection.
+//! certificate that is bound to this cluster is enough, or one for a name that the operator has listed and that this node
+//! does not know to be removed, because a refusal could cost the cluster its only majority. That does not hold for a node
+//! that is confirmed to be current over the links that it has: anybody can keep the others from taking a new connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +50,16 @@ struct MemberSurvey {
     names: BTreeSet<String>,
     /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
     is_majority: bool,
+    /// The index of this node's committed configuration; 0 if it is unknown or not needed.
+    own_index: LogIndex,
+}
+
+/// A member that the operator has listed for this node.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    /// A configuration that is known to include it. If this node has got that far and does not know it, it was removed.
+    pub(crate) member_at: Option<LogIndex>,
 }
 
 /// What the other members say about who is one, for a node whose own configuration lags.
@@ -58,15 +68,14 @@ pub(crate) struct Registry {
     dialer: Dialer,
     /// The name and the incarnation of this node, by which the others know it.
     own: (String, u64),
-    /// The members that the operator has listed for this node.
-    listed: Vec<String>,
+    listed: Vec<Listed>,
     /// Says whether this node is current.
     node: Option<NodeHandle>,
     heard: SharedAnswer<Arc<MemberSurvey>>,
 }
 
 impl Registry {
-    pub(crate) fn new(dialer: Dialer, name: String, incarnation: u64, listed: Vec<String>) -> Self {
+    pub(crate) fn new(dialer: Dialer, name: String, incarnation: u64, listed: Vec<Listed>) -> Self {
         Self { dialer, own: (name, incarnation), listed, node: None, heard: SharedAnswer::default() }
     }
 
@@ -75,21 +84,20 @@ impl Registry {
         Self { node: Some(node), ..self }
     }
 
-    /// Whether the operator has listed somebody of this certificate.
-    fn lists(&self, certificate: &Certificate, cluster: ClusterId) -> bool {
-        self.listed.iter().any(|name| certificate.is_of(name, Some(cluster)))
-    }
-
-    /// Whether a certificate is of a member, according to the others; `None`: too few of them have answered.
-    async fn has(&self, actor: &PeerHandle, certificate: &Certificate) -> Option<bool> {
+    /// Whether a certificate that names no member which this node knows is accepted. See the [module](self).
+    async fn has(&self, actor: &PeerHandle, certificate: &Certificate) -> bool {
         // What was asked for so long ago has just arrived, if a member was silent.
         let mut heard = self.heard.since(Instant::now() - ANSWER - NEWS, self.ask(actor)).await;
         if heard.asked != actor.members().await {
             // It may name a member that was removed since.
             heard = self.heard.since(Instant::now(), self.ask(actor)).await;
         }
-        let is_known = heard.names.iter().any(|name| certificate.is_of(name, Some(actor.identity().cluster)));
-        (is_known || heard.is_majority).then_some(is_known)
+        let cluster = actor.identity().cluster;
+        let is_named = |name: &String| certificate.is_of(name, Some(cluster));
+        let mut listed =
+            self.listed.iter().filter(|listed| listed.member_at.is_none_or(|at| heard.own_index < at));
+        let may_be_new = certificate.is_of_cluster(cluster) || listed.any(|listed| is_named(&listed.name));
+        heard.names.iter().any(is_named) || (!heard.is_majority && may_be_new)
     }
 
     /// Asks all other members: each of them may lag, too.
@@ -108,14 +116,14 @@ impl Registry {
             let (said, confirmed) = future::join(said, OptionFuture::from(barrier)).await;
             if matches!(confirmed, Some(Ok(_))) {
                 let names = actor.members().await.iter().map(|member| member.name.clone()).collect();
-                return Arc::new(MemberSurvey { asked, names, is_majority: true });
+                return Arc::new(MemberSurvey { asked, names, is_majority: true, own_index: LogIndex::ZERO });
             }
             let said: Vec<_> = said.into_iter().flatten().collect();
             let ids: Vec<_> = asked.iter().map(|member| member.id).collect();
             let is_majority = is_majority(actor.identity().node, &ids, &said);
             let status = OptionFuture::from(node.as_ref().map(NodeHandle::status)).await.and_then(Result::ok);
             let own_index = status.map_or(LogIndex::ZERO, |status| status.configuration_index);
-            Arc::new(MemberSurvey { asked, names: names_since(own_index, said), is_majority })
+            Arc::new(MemberSurvey { asked, names: names_since(own_index, said), is_majority, own_index })
         }
     }
 }
@@ -209,6 +217,11 @@ impl Proof {
         self.check(from).await
     }
 
+    /// Checks that the certificate is of a member that this node knows.
+    pub(super) async fn check_known(&self) -> Result<(), Refusal> {
+        self.names_one_of(&self.actor.members().await).then_some(()).ok_or_else(|| self.refusal_of_unknown())
+    }
+
     /// Whether the certificate is of one of these members.
     fn names_one_of(&self, members: &[Member]) -> bool {
         members.iter().any(|member| self.may_be(&member.name, self.actor.identity().cluster))
@@ -216,14 +229,10 @@ impl Proof {
 
     /// Whether the certificate is of a member that this node does not know yet.
     async fn is_of_somebody(&self, certificate: &Certificate) -> bool {
-        let cluster = self.actor.identity().cluster;
-        let told = match &self.registry {
+        match &self.registry {
             Some(registry) => registry.has(&self.actor, certificate).await,
-            None => None,
-        };
-        let is_listed =
-            || self.registry.as_ref().is_some_and(|registry| registry.lists(certificate, cluster));
-        told.unwrap_or_else(|| certificate.is_of_cluster(cluster) || is_listed())
+            None => certificate.is_of_cluster(self.actor.identity().cluster),
+        }
     }
 
     /// Whether the sender can be this member of another cluster. Without TLS nothing contradicts it.
@@ -307,9 +316,13 @@ mod tests {
 
     #[tokio::test]
     async fn whom_the_operator_has_listed_may_speak_if_no_other_member_answers() {
-        for (name, speaks) in [("n4", true), ("web1", false)] {
+        // This node is at the first configuration, which had n3. It has yet to reach the one that has n5.
+        let listed = [("n3", Some(0)), ("n4", None), ("n5", Some(9))];
+        for (name, speaks) in [("n3", false), ("n4", true), ("n5", true), ("web1", false)] {
             let mut proof = proof(dns(name), ExtendedKeyUsagePurpose::ServerAuth);
-            let listed = vec!["n4".to_owned()];
+            let listed = listed
+                .map(|(name, at)| Listed { name: name.to_owned(), member_at: at.map(LogIndex::new) })
+                .into();
             let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, listed);
             proof.registry = Some(Arc::new(registry));
             assert_eq!(proof.check(NodeId::new(77)).await.is_ok(), speaks, "{name}");
@@ -324,8 +337,12 @@ mod tests {
                 script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 1000 });
             }
             let mut proof = proof(dns("n4"), ExtendedKeyUsagePurpose::ServerAuth);
-            let registry =
-                Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, vec!["n4".to_owned()]);
+            let registry = Registry::new(
+                Dialer::default(),
+                "n1".to_owned(),
+                INCARNATION,
+                vec![Listed { name: "n4".to_owned(), member_at: None }],
+            );
             proof.registry = Some(Arc::new(registry.of(node)));
             assert_eq!(proof.check(NodeId::new(77)).await.is_err(), is_current);
         }
@@ -380,9 +397,9 @@ mod tests {
         let Proof { certificate, actor, .. } = proof(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
         let certificate = certificate.unwrap();
         actor.knows(vec![Member { id: NodeId::new(2), name: "n2".to_owned(), peer_urls: Vec::new() }]);
-        assert_eq!(registry.has(&actor, &certificate).await, Some(true));
+        assert!(registry.has(&actor, &certificate).await);
         actor.knows(Vec::new());
-        assert_eq!(registry.has(&actor, &certificate).await, Some(false));
+        assert!(!registry.has(&actor, &certificate).await);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
 use super::introduction::OwnIntroduction;
-use super::proof::{Proof, Registry, UNNAMED};
+use super::proof::{Listed, Proof, Registry, UNNAMED};
 use super::receiver::Receiver;
 use super::wire;
 use crate::actor::snapshot_files::SnapshotFiles;
@@ -97,9 +97,9 @@ impl RaftService {
         }
     }
 
-    /// The same for a node that asks the members it knows about those that it does not. `listed`: the names of those that
-    /// its operator has told it.
-    pub(crate) fn asking(self, dialer: Dialer, listed: Vec<String>) -> Self {
+    /// The same for a node that asks the members it knows about those that it does not. `listed`: those that its
+    /// operator has told it.
+    pub(crate) fn asking(self, dialer: Dialer, listed: Vec<Listed>) -> Self {
         let Introduction { name, incarnation, .. } = self.introduction.settled();
         let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
         Self { registry: Some(Arc::new(registry)), ..self }
@@ -131,11 +131,11 @@ impl RaftService {
     }
 
     /// Refuses and counts a caller whose certificate belongs to no member.
-    pub(super) async fn authenticate(&self, proof: &mut Proof) -> Result<(), Status> {
-        match proof.check(UNNAMED).await {
-            Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse(UNNAMED, &refusal).await),
-        }
+    /// `must_be_known`: it is not enough that this node may not have heard of the member yet.
+    pub(super) async fn authenticate(&self, proof: &mut Proof, must_be_known: bool) -> Result<(), Status> {
+        let checked = if must_be_known { proof.check_known().await } else { proof.check(UNNAMED).await };
+        let Err(refusal) = checked else { return Ok(()) };
+        Err(self.refuse(UNNAMED, &refusal).await)
     }
 
     /// Refuses and counts a message that is not for this node.
@@ -180,16 +180,15 @@ impl RaftService {
     /// A node of another cluster looks for somebody here. If that is this node, which has another data directory, the node
     /// must not serve.
     fn check_displacement(&self, hello: &v1::HandshakeRequest, proof: &Proof) {
-        let (Some(caller), theirs) = (Caller::of(hello), ClusterId::new(hello.cluster_id)) else { return };
-        // A member that is known at another address may be looked for anywhere.
-        if Instant::now() >= self.probation_ends || hello.is_search || !proof.may_be(&caller.name, theirs) {
-            return;
-        }
-        let mut dialer = self.dialer.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(dialer) = dialer.take_if(|dialer| dialer.may_be(&self.introduction.settled().name, theirs))
+        let Some(caller) = Caller::of(hello).filter(|caller| proof.may_be(&caller.name, caller.cluster))
         else {
             return;
         };
+        // A member that is known at another address may be looked for anywhere.
+        if Instant::now() >= self.probation_ends || hello.is_search {
+            return;
+        }
+        let Some(dialer) = self.dialer.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
         let service = self.clone();
         spawn(async move {
             let newcomer = Newcomer {

@@ -206,6 +206,7 @@ pub(super) async fn become_member(
         is_restored,
         others: names.clone(),
         callers,
+        ignored: Default::default(),
     };
     let routes = bootstrap_peer_router(service);
     let (awaited, missing) = watch::channel(names);

@@ -37,7 +37,7 @@ use crate::config::{HttpUrl, ServerConfig, Timings};
 use crate::observe::audit::Audit;
 use crate::observe::metrics::{Metrics, Stage};
 use crate::observe::traces::Traces;
-use crate::peer::{Dialer, Gate, Neighbours, OwnIntroduction, RaftService, Supervisor};
+use crate::peer::{Dialer, Gate, Listed, Neighbours, OwnIntroduction, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::tasks::blocking;
 use crate::tls::today;
@@ -133,7 +133,6 @@ impl Server {
         let supervisor =
             Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
         background.spawn(supervisor.measured(metrics).run().boxed());
-        background.spawn(api.clone().log_auth_bypass().boxed());
         if config.disable_rights {
             background.spawn(rights::disable(api).map(drop).boxed());
         }
@@ -323,7 +322,11 @@ fn with_registry(
     dialer: &Dialer,
     tls: &PortsTls,
 ) -> RaftService {
-    let raft = raft.asking(dialer.clone(), config.others().into_iter().map(|(name, _)| name).collect());
+    let listed = config.others().into_iter().map(|(name, _)| {
+        let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
+        Listed { name, member_at }
+    });
+    let raft = raft.asking(dialer.clone(), listed.collect());
     let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
     match directory::probation_left(meta) {
         Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),

@@ -38,9 +38,8 @@ pub(super) struct PortsTls {
 impl PortsTls {
     pub(super) fn open(config: &ServerConfig) -> Result<Self, StartError> {
         let open = |files: Option<PortTls>, audience: Audience| {
-            let opened = files.map(Tls::open).transpose();
-            let opened = opened.map_err(|why| StartError::Tls { of: audience.as_str(), why })?;
-            Ok::<_, StartError>(opened.map(|tls| Arc::new(tls.verified_by(verifier(config, audience)))))
+            let opened = files.map(|files| Tls::open(files, verifier(config, audience)).map(Arc::new));
+            opened.transpose().map_err(|why| StartError::Tls { of: audience.as_str(), why })
         };
         Ok(Self {
             clients: open(config.client_tls.clone(), Audience::Clients)?,

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_types::ClusterId;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use x509_parser::prelude::{ASN1Time, FromDer, SubjectPublicKeyInfo, X509Certificate};
 
 use crate::observe::sanitize::sanitize;
 
@@ -21,6 +21,8 @@ pub(crate) struct Certificate {
     common_name: Option<String>,
     /// Its distinguished name.
     pub(super) subject: String,
+    /// Its SubjectPublicKeyInfo, in DER.
+    pub(super) public_key: Vec<u8>,
     /// The name of its authority.
     pub(super) issuer: String,
     /// The number that its authority has given it, in hexadecimal.
@@ -57,6 +59,7 @@ impl Certificate {
         Ok(Self {
             common_name: common_name.map(str::to_owned),
             subject: read.subject().to_string(),
+            public_key: read.public_key().raw.to_vec(),
             issuer: read.issuer().to_string(),
             serial: read.raw_serial_as_string(),
             names: names.collect(),
@@ -65,6 +68,14 @@ impl Certificate {
             is_ca: read.is_ca(),
             not_before: time(read.validity().not_before),
             expires: time(read.validity().not_after),
+        })
+    }
+
+    /// Whether this CA has signed the certificate `der`. Names do not tell: a CA may keep its name when it gets a new key.
+    pub(super) fn has_issued(&self, der: &[u8]) -> bool {
+        let Ok((_, key)) = SubjectPublicKeyInfo::from_der(&self.public_key) else { return false };
+        X509Certificate::from_der(der).is_ok_and(|(_, issued)| {
+            issued.issuer().to_string() == self.subject && issued.verify_signature(Some(&key)).is_ok()
         })
     }
 

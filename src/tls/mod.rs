@@ -87,6 +87,8 @@ struct Current {
     versions: Vec<Version>,
     /// Why the files on disk are not the ones in use.
     rejection: Option<String>,
+    /// Why the certificate in use will be refused. Cached, because any client can ask for the status.
+    defects: Vec<String>,
 }
 
 /// What the files say.
@@ -97,7 +99,8 @@ struct Credentials {
     client: Option<Arc<ClientConfig>>,
     /// Whose certificates are taken; `None`: nobody needs one.
     authorities: Option<Arc<RootCertStore>>,
-    /// The certificates in the CA file. If one was reissued under the same name, only the one that expires last.
+    /// The certificates in the CA file. First the one that issued `chain`, or else the one that expires last. Of those with
+    /// the same name and key, only the one that expires last.
     cas: Vec<Certificate>,
     /// The node's certificate, followed by its intermediates.
     chain: Vec<CertificateDer<'static>>,
@@ -142,30 +145,23 @@ pub(crate) enum AcceptedStream {
 }
 
 impl Tls {
-    /// Reads the files.
+    /// Reads the files. `verifier`: whose checks the port's certificate has to pass.
     ///
     /// # Errors
     /// A sentence that names the file.
-    pub(crate) fn open(files: PortTls) -> Result<Self, String> {
+    pub(crate) fn open(files: PortTls, verifier: Verifier) -> Result<Self, String> {
         let versions = versions(&files);
         let loaded = Arc::new(load(&files)?);
-        Ok(Self {
-            files,
-            verifier: Verifier::Clients { hosts: Vec::new(), ca_files: Vec::new() },
-            current: Mutex::new(Current { loaded, versions, rejection: None }),
-            replaced: watch::Sender::new(()),
-        })
-    }
-
-    /// Sets whose checks the port's certificate has to pass. By default, those of clients about which nothing is known.
-    pub(crate) fn verified_by(self, verifier: Verifier) -> Self {
-        Self { verifier, ..self }
+        let defects = verifier.certain_defects(&loaded);
+        let current = Mutex::new(Current { loaded, versions, rejection: None, defects });
+        Ok(Self { files, verifier, current, replaced: watch::Sender::new(()) })
     }
 
     /// From now on, the certificate of a peer port must not be bound to another cluster than this one.
     pub(crate) fn set_cluster(&self, id: ClusterId) {
         if let Verifier::Peers { cluster, .. } = &self.verifier {
             cluster.get_or_init(|| id);
+            self.update_defects();
         }
     }
 
@@ -252,9 +248,9 @@ impl Tls {
         self.loaded().expires()
     }
 
-    /// When the CA that the port depends on expires (see [`Credentials::main_ca`]); `None` without a CA file.
+    /// When the CA that the port depends on expires (see [`Credentials::cas`]); `None` without a CA file.
     pub(crate) fn ca_expires(&self) -> Option<SystemTime> {
-        self.loaded().main_ca().map(Certificate::expires)
+        self.loaded().cas.first().map(Certificate::expires)
     }
 
     /// Whether the port's certificate is valid for this member of this cluster.
@@ -267,8 +263,8 @@ impl Tls {
         let (loaded, cert, key) = (self.loaded(), self.files.cert.display(), self.files.key.display());
         let mut warnings: Vec<_> = self.current().rejection.iter().cloned().collect();
         warnings.extend(expiry_warning(&format!("{cert}: the"), loaded.expires()));
-        let defects = self.verifier.certain_defects(&loaded);
-        warnings.extend(defects.map(|defect| format!("{cert} will be refused: {defect}")));
+        warnings
+            .extend(self.current().defects.iter().map(|defect| format!("{cert} will be refused: {defect}")));
         warnings.extend(self.files.trusted_ca.iter().flat_map(|file| loaded.ca_warnings(file)));
         if loaded.is_key_public {
             warnings.push(format!(
@@ -277,6 +273,11 @@ impl Tls {
             ));
         }
         warnings
+    }
+
+    fn update_defects(&self) {
+        let defects = self.verifier.certain_defects(&self.loaded());
+        self.current().defects = defects;
     }
 
     fn log_warnings(&self) {
@@ -295,6 +296,8 @@ impl Tls {
 
     /// Reads the files again if they have changed or were rejected, or in any case.
     fn refresh(&self, in_any_case: bool) {
+        // A certificate that was not valid yet may be by now.
+        self.update_defects();
         // Before they are read: a file that changes meanwhile is read again.
         let versions = versions(&self.files);
         let are_new = {
@@ -316,6 +319,7 @@ impl Tls {
                 let mut current = self.current();
                 (current.loaded, current.rejection) = (Arc::new(loaded), None);
                 drop(current);
+                self.update_defects();
                 info!(%cert, "new connections use the new files for TLS");
                 self.log_warnings();
                 if are_new {
@@ -347,17 +351,11 @@ impl Credentials {
         self.parsed.iter().map(Certificate::expires).min().expect("there is a certificate")
     }
 
-    /// The CA that issued the node's chain. If the CA file does not have it, the one there that expires last.
-    fn main_ca(&self) -> Option<&Certificate> {
-        let is_issuer = |ca: &Certificate| self.parsed.iter().any(|issued| issued.issuer == ca.subject);
-        self.cas.iter().max_by_key(|ca| (is_issuer(ca), ca.expires()))
-    }
-
     /// Warns of CAs that have expired or will soon. Lograft ignores the dates of a CA, but OpenSSL and Go do not.
     fn ca_warnings(&self, file: &Path) -> impl Iterator<Item = String> {
-        let (file, main) = (file.display(), self.main_ca());
+        let (file, main) = (file.display(), self.cas.first());
         // It may be left over from a rotation, or still sign for clients or peers.
-        let other = self.cas.iter().filter(|ca| Some(*ca) != main).min_by_key(|ca| ca.expires());
+        let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
         let other = other.filter(|ca| ca.expires() <= today() + WARNING).map(|ca| {
             let verb = if ca.expires() < today() { "expired" } else { "expires" };
             format!(
@@ -411,7 +409,8 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
     let (cert, key) = (tls::certificates(&files.cert)?, tls::private_key(&files.key)?);
     let misfit = |error| tls::misfit(&files.cert, &files.key, &error);
     let parsed = parse(&files.cert, &cert)?;
-    let (authorities, cas) = files.trusted_ca.as_deref().map(load_cas).transpose()?.unzip();
+    let (authorities, cas) =
+        files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let server = server.expect("the provider has them");
@@ -440,11 +439,14 @@ fn load(files: &PortTls) -> Result<Credentials, String> {
 }
 
 /// Reads a CA file: for the verifiers, and for [`Credentials::cas`].
-fn load_cas(file: &Path) -> Result<(Arc<RootCertStore>, Vec<Certificate>), String> {
+fn load_cas(
+    file: &Path,
+    chain: &[CertificateDer<'_>],
+) -> Result<(Arc<RootCertStore>, Vec<Certificate>), String> {
     let certificates = tls::certificates(file)?;
-    let mut cas = parse(file, &certificates)?;
-    cas.sort_by_key(|ca| (ca.subject.clone(), Reverse(ca.expires())));
-    cas.dedup_by(|one, other| one.subject == other.subject);
+    let (mut cas, mut seen) = (parse(file, &certificates)?, BTreeSet::new());
+    cas.sort_by_cached_key(|ca| Reverse((chain.iter().any(|der| ca.has_issued(der)), ca.expires())));
+    cas.retain(|ca| seen.insert((ca.subject.clone(), ca.public_key.clone())));
     Ok((Arc::new(tls::root_store(file, certificates)?), cas))
 }
 

@@ -54,8 +54,13 @@ impl Ca {
     }
 }
 
+/// Opens the files of a port about whose clients nothing is known.
+fn load_port(files: PortTls) -> Result<Tls, String> {
+    Tls::open(files, Verifier::Clients { hosts: Vec::new(), ca_files: Vec::new() })
+}
+
 async fn open(files: PortTls) -> (scripted_node::Port, Arc<Tls>) {
-    let tls = Arc::new(Tls::open(files).unwrap());
+    let tls = Arc::new(load_port(files).unwrap());
     (scripted_node::Port::open_tls(Arc::clone(&tls)).await, tls)
 }
 
@@ -166,7 +171,7 @@ async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
 fn files_that_cannot_be_used_are_named() {
     let (ours, other) = (Ca::with_node("h"), Ca::with_node("h"));
     let fails = |files: PortTls, words: &[&str]| {
-        let error = Tls::open(files).unwrap_err();
+        let error = load_port(files).unwrap_err();
         assert!(words.iter().all(|word| error.contains(word)), "{error:?} does not say {words:?}");
     };
     let good = || ours.of_port("node", None);
@@ -185,7 +190,7 @@ fn files_that_cannot_be_used_are_named() {
 async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, Option<bool>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (from, to) = (Tls::open(from).unwrap(), Tls::open(to).unwrap());
+    let (from, to) = (load_port(from).unwrap(), load_port(to).unwrap());
     let accepting = async {
         let (stream, _) = listener.accept().await.unwrap();
         match to.accept(Box::new(stream)).await {
@@ -334,7 +339,7 @@ fn a_key_that_everybody_can_read_is_reported_until_that_ends() {
     let allow = |mode| std::fs::set_permissions(&files.key, Permissions::from_mode(mode)).unwrap();
     // A group may be meant to read it: that of a pod, for example.
     allow(0o640);
-    let tls = Tls::open(files.clone()).unwrap();
+    let tls = load_port(files.clone()).unwrap();
     assert!(tls.warnings().is_empty(), "{:?}", tls.warnings());
     allow(0o644);
     tls.refresh(false);
@@ -349,7 +354,7 @@ fn a_key_that_everybody_can_read_is_reported_until_that_ends() {
 async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-    let client = Tls::open(client).unwrap();
+    let client = load_port(client).unwrap();
     let accepting = async { port.accept(Box::new(listener.accept().await.unwrap().0)).await };
     let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", None));
     let Ok(AcceptedStream::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
@@ -366,7 +371,7 @@ async fn a_certificate_counts_until_it_expires_or_its_authority_is_withdrawn() {
     let trusted = ca.dir.path().join("trusted.crt");
     std::fs::copy(ca.cert(), &trusted).unwrap();
     let files = PortTls { trusted_ca: Some(trusted.clone()), ..ca.of_port("node", None) };
-    let port = Arc::new(Tls::open(files).unwrap());
+    let port = Arc::new(load_port(files).unwrap());
     let begun = Instant::now();
     let expires = Arc::clone(&port).distrusts(shown(&port, ca.of_port("short", Some(&ca))).await);
     tokio::time::timeout(Duration::from_secs(20), expires).await.expect("it expires");

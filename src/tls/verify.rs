@@ -42,7 +42,6 @@ enum Check {
     IsLeaf,
     ServerAuth,
     ClientAuth,
-    Chain,
     Name(String),
 }
 
@@ -55,35 +54,50 @@ impl Verifier {
     /// A check that both fail does not count. Either the real verifiers are configured differently from this node, or there is
     /// nothing to lose. For the same reason, anything may replace an expired certificate.
     pub(super) fn regression(&self, old: &Credentials, new: &Credentials) -> Option<String> {
-        let (before, mut after) = match self {
-            Self::Peers { .. } => {
-                (self.defects(old, old.authorities.as_ref()), self.defects(new, new.authorities.as_ref()))
-            }
+        let (old_roots, new_roots) = match self {
+            Self::Peers { .. } => (old.authorities.clone(), new.authorities.clone()),
             Self::Clients { ca_files, .. } => {
                 // Both against today's files: withdrawing a CA for client certificates must always take effect.
                 let stores = ca_files.iter().filter_map(|file| tls::authorities(file).ok());
                 let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
-                (self.defects(old, Some(&roots)), self.defects(new, Some(&roots)))
+                (Some(Arc::clone(&roots)), Some(roots))
             }
         };
+        let (before, mut after) = (self.defects(old), self.defects(new));
         after.retain(|check, _| !before.contains_key(check));
-        let reasons: Vec<_> = after.into_values().collect();
+        let mut reasons: Vec<_> = after.into_values().collect();
+        if reasons.is_empty() && self.chain_defect(old, old_roots).is_none() {
+            reasons.extend(self.chain_defect(new, new_roots));
+        }
         (!reasons.is_empty() && !before.contains_key(&Check::NotAfter)).then(|| reasons.join("; "))
     }
 
     /// Why the certificate in use is certain to be refused. Expiry has a warning of its own.
-    pub(super) fn certain_defects(&self, current: &Credentials) -> impl Iterator<Item = String> {
-        let is_peer = matches!(self, Self::Peers { .. });
-        let mut defects = self.defects(current, current.authorities.as_ref().filter(|_| is_peer));
+    pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
+        let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
+        // The library stops at the first defect, and would only repeat one that is known already.
+        let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
+        let chain = self.chain_defect(current, current.authorities.clone().filter(|_| checks_chain));
         defects.retain(|check, _| match check {
             Check::NotAfter | Check::IntermediateValidity => false,
             Check::Name(_) => is_peer,
-            Check::NotBefore | Check::IsLeaf | Check::ServerAuth | Check::ClientAuth | Check::Chain => true,
+            Check::NotBefore | Check::IsLeaf | Check::ServerAuth | Check::ClientAuth => true,
         });
-        defects.into_values()
+        defects.into_values().chain(chain).collect()
     }
 
-    fn defects(&self, credentials: &Credentials, roots: Option<&Arc<RootCertStore>>) -> Defects {
+    /// Why the chain does not verify; `None` also if there are no CAs to verify it against.
+    fn chain_defect(&self, credentials: &Credentials, roots: Option<Arc<RootCertStore>>) -> Option<String> {
+        let (roots, chain) = (roots.filter(|roots| !roots.is_empty())?, &credentials.chain);
+        let verified = verify_server(&roots, chain).and_then(|()| match self {
+            Self::Peers { .. } => verify_client(&roots, chain),
+            Self::Clients { .. } => Ok(()),
+        });
+        verified.err().as_ref().map(tls::explain)
+    }
+
+    /// The defects that show without verifying a signature.
+    fn defects(&self, credentials: &Credentials) -> Defects {
         let (own, now, is_peer) = (credentials.own(), today(), matches!(self, Self::Peers { .. }));
         let mut defects = Defects::new();
         let mut require = |check, holds: bool, defect: &str| {
@@ -111,15 +125,6 @@ impl Verifier {
         );
         let no_client = "the certificate lacks the extended key usage clientAuth, which peers require";
         require(Check::ClientAuth, !is_peer || own.is_of_client, no_client);
-        // The library stops at the first defect, and would only repeat one of those above.
-        if defects.is_empty()
-            && let Some(roots) = roots
-        {
-            let as_client = || if is_peer { verify_client(roots, &credentials.chain) } else { Ok(()) };
-            if let Err(error) = verify_server(roots, &credentials.chain).and_then(|()| as_client()) {
-                defects.insert(Check::Chain, tls::explain(&error));
-            }
-        }
         match self {
             Self::Peers { member, cluster } => {
                 let cluster = cluster.get().copied();

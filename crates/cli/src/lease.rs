@@ -56,7 +56,7 @@ enum LeaseVerb {
         #[command(flatten)]
         client: ClientArgs,
     },
-    /// Keep a lease alive until Ctrl-C; prints its time to live each time
+    /// Keep a lease alive until Ctrl-C or until stdout is closed; prints its time to live each time
     KeepAlive {
         /// Its id
         id: u64,
@@ -171,10 +171,13 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                 }
                 let pause = Duration::from_millis(kept.ttl_ms / 3).saturating_sub(sent.elapsed());
                 output::print(&render::lease::kept(format, kept))?;
-                if once {
+                if once || output::is_closed() {
                     return Ok(());
                 }
-                sleep(pause).await;
+                tokio::select! {
+                    () = sleep(pause) => {}
+                    () = output::reader_gone() => return Ok(()),
+                }
             }
         },
         "",

@@ -379,6 +379,7 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
             loop {
                 let next = tokio::select! {
                     next = watch.next() => next,
+                    () = output::reader_gone(), if patience.is_none() && told.is_some() => return Ok(()),
                     () = &mut over => {
                         let why = format!("given up after {:?}: nobody leads", patience.unwrap_or_default());
                         let is_led = matches!(told, Some(Some(_)));

@@ -5,7 +5,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use lograft_client::file::explain;
+use lograft_client::file::check_symlinks;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
 
@@ -47,7 +47,7 @@ pub fn write_file(file: &Path, bytes: &[u8]) -> Result<(), Failure> {
         return print_bytes(bytes);
     }
     let cannot = |error| Failure::new(Code::Error, format!("cannot write {}: {error}", file.display()));
-    std::fs::write(file, bytes).map_err(|error| cannot(explain(file, error)))
+    std::fs::write(file, bytes).or_else(|error| check_symlinks(file).and(Err(error))).map_err(cannot)
 }
 
 /// Writes keys and values to stdout: unchanged, except that control characters are escaped on a terminal.

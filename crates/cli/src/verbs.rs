@@ -11,7 +11,7 @@ use lograft_types::LARGEST_VALUE_BYTES;
 
 use lograft_client::HttpUrl;
 use lograft_client::diagnosis::{Grade, Inquiry, diagnose};
-use lograft_client::file::explain;
+use lograft_client::file::check_symlinks;
 use lograft_client::v1;
 use lograft_client::{Answers, Client, Error, Options};
 
@@ -197,7 +197,7 @@ pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
     let invalid = |why: String| Failure::new(Code::InvalidInput, why);
     let unreadable = |error: std::io::Error| invalid(format!("cannot read {name}: {error}"));
     let reader: Box<dyn Read> = match file {
-        Some(file) => Box::new(File::open(file).map_err(|error| unreadable(explain(file, error)))?),
+        Some(file) => Box::new(check_symlinks(file).and_then(|()| File::open(file)).map_err(unreadable)?),
         None => Box::new(std::io::stdin().lock()),
     };
     let mut bytes = Vec::new();

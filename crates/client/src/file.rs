@@ -20,7 +20,7 @@ static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
 /// the shell's `<(command)`, yields its contents only once, so they are kept for the lifetime of the process.
 ///
 /// # Errors
-/// Any I/O error, as [`explain`] words it, or the file exceeds 16 MiB.
+/// Any I/O error, a dangling link ([`check_symlinks`]), or the file exceeds 16 MiB.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     if path.is_file() {
         return read_to_end(path);
@@ -48,7 +48,8 @@ pub fn read_to_string(path: &Path) -> io::Result<String> {
 
 fn read_to_end(path: &Path) -> io::Result<Vec<u8>> {
     let mut contents = Vec::new();
-    File::open(path).map_err(|error| explain(path, error))?.take(MAX_BYTES + 1).read_to_end(&mut contents)?;
+    check_symlinks(path)?;
+    File::open(path)?.take(MAX_BYTES + 1).read_to_end(&mut contents)?;
     if contents.len() as u64 > MAX_BYTES {
         return Err(io::Error::other(format!("the file is larger than {MAX_BYTES} bytes")));
     }
@@ -74,11 +75,6 @@ pub fn check_symlinks(path: &Path) -> io::Result<()> {
         return Err(io::Error::new(error.kind(), message));
     }
     Ok(())
-}
-
-/// Replaces the error of opening `path` with that of [`check_symlinks`], if there is one.
-pub fn explain(path: &Path, error: io::Error) -> io::Error {
-    check_symlinks(path).err().unwrap_or(error)
 }
 
 #[cfg(test)]

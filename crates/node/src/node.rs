@@ -39,7 +39,7 @@ use crate::cache::EntryCache;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::deletion_expiry::DeletionExpiry;
-use crate::event::{Effects, Event};
+use crate::event::{Effects, Event, ForwardId};
 use crate::failure::refuse;
 use crate::failure_detector::{FailureDetector, MAX_JOINED_TICKS};
 use crate::forwarding::Forwarding;
@@ -51,7 +51,7 @@ use crate::peer::Refusal;
 use crate::peers::{Introduction, Peers};
 use crate::pending::Pending;
 use crate::reconfiguration::Reconfiguration;
-use crate::request::{Header, Status};
+use crate::request::{ClientToken, Header, Status};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
@@ -345,6 +345,11 @@ impl Node {
     /// committed configuration, so that each side of a link knows which directory the other one means.
     pub fn watermark_of(&self, node: NodeId) -> DiskWatermark {
         self.peers.watermark(node, self.committed_members())
+    }
+
+    /// The client whose write was forwarded under this id, until the leader's response is handled.
+    pub fn forwarding_client(&self, id: ForwardId) -> Option<ClientToken> {
+        self.pending.forwarding_client(id)
     }
 
     /// Names something that the node has not finished, if there is anything.

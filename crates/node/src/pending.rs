@@ -340,6 +340,15 @@ impl Pending {
         self.forwarded.keys().copied().collect()
     }
 
+    /// The client whose write was forwarded under this id.
+    pub(crate) fn forwarding_client(&self, id: ForwardId) -> Option<ClientToken> {
+        let ForwardedFor::Write(waiter) = self.forwarded.get(&id)? else { return None };
+        let Operation::Write { origin: Origin::Client(token), .. } = self.get(*waiter)?.operation else {
+            return None;
+        };
+        Some(token)
+    }
+
     pub(crate) fn take_forwarded(&mut self, id: ForwardId) -> Option<ForwardedFor> {
         self.forwarded.remove(&id)
     }

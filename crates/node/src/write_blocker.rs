@@ -1,7 +1,12 @@
 //! The conditions under which a node rejects all writes or cannot store them.
 //!
-//! The write path decides by these conditions, and the status, the health checks and the doctor report it. Limits
-//! that depend on the caller or the request, such as quotas and overload, are not part of it.
+//! The status, the health checks and the doctor report these conditions. [`RequestError::write_blocker`] ties them to the
+//! write path: a new error does not compile until it is mapped to its condition, or declared to have none. Limits that
+//! depend on the caller or the request, such as quotas and overload, have none.
+//!
+//! `Node::write_blockers` detects the conditions within the node. The server adds `ShuttingDown` and `AuditLog`.
+
+use crate::request::RequestError;
 
 /// A condition that blocks writes. The messages name no member and no path, because unauthenticated health checks
 /// return them.
@@ -31,4 +36,31 @@ pub enum WriteBlocker {
         /// The error of the operating system.
         error: String,
     },
+}
+
+impl RequestError {
+    /// The condition that health checks report while writes fail with this error; `None`: other writes may succeed.
+    pub const fn write_blocker(&self) -> Option<WriteBlocker> {
+        match self {
+            Self::NoLeader { .. } => Some(WriteBlocker::NoLeader),
+            Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
+            // Or `QuorumDiskFull`: the error does not tell whose disks they are.
+            Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
+            // These depend on the load, the request or the moment. A stuck disk has no error of its own: writes time out.
+            Self::Overloaded { .. }
+            | Self::LeaderOverloaded(_)
+            | Self::NotLeader { .. }
+            | Self::NotUnderstood { .. }
+            | Self::Replaced
+            | Self::Refused(_)
+            | Self::UnknownOutcome { .. } => None,
+            // No write fails with these.
+            Self::NotHandedOver(_)
+            | Self::NotChanged(_)
+            | Self::NothingApplied
+            | Self::SnapshotFailed { .. }
+            | Self::ReadTimedOut { .. }
+            | Self::ReadBehind { .. } => None,
+        }
+    }
 }

@@ -9,28 +9,28 @@ use futures_util::FutureExt;
 use lograft_cli::authority::{Authority, Pair, params};
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Refusal};
-use lograft_types::{LogIndex, Member, NodeId};
+use lograft_types::{ClusterId, LogIndex, Member, NodeId};
 use prost::Message;
 use rcgen::SanType;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 use tonic::transport::Endpoint;
+use tonic::{Code, Status};
 
 use super::*;
 use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{ClientMessage, PeerEvent, PeerHandle};
 use crate::client::net::Listener;
 use crate::config::PortTls;
-use crate::peer::join::NewcomerService;
+use crate::peer::join::{Caller, Newcomer, NewcomerService};
 use crate::peer::testing::{self, IDENTITY, PATIENCE};
 use crate::peer::{Dialer, wire};
 use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::{DESCRIPTOR_SET, v1};
 use crate::scripted_node;
 use crate::server::routes::{bootstrap_peer_router, peer_router};
-use crate::tls::{Tls, today};
+use crate::tls::{Tls, Verifier, today};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -91,7 +91,12 @@ fn issue_certificates(dir: &Path) {
     client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
     expired.not_after = (today() - Duration::from_secs(60)).into();
     bound.subject_alt_names.push(SanType::URI("lograft://1/n2".try_into().unwrap()));
-    for (name, params) in [("client", client), ("expired", expired), ("other-cluster", bound)] {
+    let mut unknown = params("n4", YEAR);
+    let uri = format!("lograft://{}/n4", IDENTITY.cluster);
+    unknown.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+    for (name, params) in
+        [("n4", unknown), ("client", client), ("expired", expired), ("other-cluster", bound)]
+    {
         ca.issue(name, params).unwrap();
     }
     let other = Authority::create(&dir.join("other"), YEAR).unwrap().issue("n2", named_n2()).unwrap();
@@ -102,7 +107,10 @@ fn issue_certificates(dir: &Path) {
 
 fn tls(dir: &Path, name: &str) -> Arc<Tls> {
     let Pair { cert, key } = Pair::at(dir, name);
-    Arc::new(Tls::open(PortTls { cert, key, trusted_ca: Some(Authority::files(dir).cert) }).unwrap())
+    let verifier = Verifier::Peers { member: name.to_owned(), cluster: Default::default() };
+    Arc::new(
+        Tls::open(PortTls { cert, key, trusted_ca: Some(Authority::files(dir).cert) }, verifier).unwrap(),
+    )
 }
 
 /// The peer port of n1.
@@ -318,15 +326,16 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         is_restored: false,
         others: vec!["n2".to_owned(), "n3".to_owned()],
         callers,
+        ignored: Arc::default(),
     };
     let port = PeerPort::open(bootstrap_peer_router(service)).await;
-    let hello = |name: &str| {
-        let (cluster_id, peer_urls) = (IDENTITY.cluster.get(), vec![format!("https://{name}:2380")]);
+    let hello_from = |cluster_id, name: &str| {
+        let peer_urls = vec![format!("https://{name}:2380")];
         let hello =
             v1::HandshakeRequest { cluster_id, name: name.to_owned(), peer_urls, ..Default::default() };
         framed(&hello.encode_to_vec()).into()
     };
-    // Before it has a cluster, the node cannot tell that a certificate is bound to another one.
+    let hello = |name: &str| hello_from(IDENTITY.cluster.get(), name);
     for identity in ["web1", "removed"].into_iter().chain(OTHER_IMPOSTORS) {
         for (method, request) in requests() {
             let response = port.call(identity, method, framed(&request).into()).await;
@@ -335,11 +344,75 @@ async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
         port.call(identity, "Handshake", hello("n2")).await.unwrap_err();
     }
     port.call("web1", "Handshake", hello("web1")).await.unwrap_err();
+    // A listed name in another cluster, whichever cluster it claims.
+    port.call("other-cluster", "Handshake", hello("n2")).await.unwrap_err();
+    port.call("other-cluster", "Handshake", hello_from(1, "n2")).await.unwrap_err();
     assert!(called.try_recv().is_err(), "the node would ask a non-member whether to join its cluster");
     port.call("n2", "Handshake", hello("n2")).await.unwrap_err();
     assert_eq!(called.try_recv().unwrap().name, "n2");
+    port.call("n4", "Handshake", hello("n4")).await.unwrap_err();
+    assert_eq!(
+        called.try_recv().unwrap().name,
+        "n4",
+        "a later member whose certificate is bound to the cluster"
+    );
 
     let large = v1::JoinRequest { name: "n".repeat(MAX_UNAUTHENTICATED_BYTES), ..Default::default() };
     let refused = port.call("web1", "Join", framed(&large.encode_to_vec()).into()).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+}
+
+#[tokio::test]
+async fn no_forwarded_request_is_read_from_a_member_that_the_node_does_not_know() {
+    let mut node = Node::start().await;
+    let announced =
+        stream::iter([Ok::<_, Infallible>(prefix(MAX_PEER_MESSAGE_BYTES))]).chain(stream::pending());
+    let outcome = node.call("n4", "Forward", axum::body::Body::from_stream(announced)).await;
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_fit() {
+    /// Refuses every new node in the name of cluster 2.
+    async fn refuse() -> axum::response::Response {
+        let answer = v1::join_response::Answer::Refused.into();
+        let refusal = v1::JoinResponse { answer, cluster_id: 2, node_id: N2.get(), ..Default::default() };
+        let trailers = Status::ok("").into_http::<()>().into_parts().0.headers;
+        let frames = [
+            http_body::Frame::data(Bytes::from(framed(&refusal.encode_to_vec()))),
+            http_body::Frame::trailers(trailers),
+        ];
+        Response::new(axum::body::Body::new(Frames(frames.into())))
+    }
+    struct Frames(std::collections::VecDeque<http_body::Frame<Bytes>>);
+    impl http_body::Body for Frames {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            mut self: std::pin::Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+            Poll::Ready(self.0.pop_front().map(Ok))
+        }
+    }
+
+    let port = PeerPort::open(axum::Router::new().fallback(refuse)).await;
+    // "other-cluster" is bound to cluster 1.
+    for (identity, claimed, counts) in [("n2", 2, true), ("n2", 1, false), ("other-cluster", 2, false)] {
+        let newcomer = Newcomer {
+            name: "n2".to_owned(),
+            incarnation: 1,
+            feature_level: 1,
+            would_found: None,
+            others: Vec::new(),
+            has_lasting_address: true,
+            is_local: true,
+            is_restored: false,
+            dialer: Dialer::new(Some(tls(port.dir.path(), identity)), None),
+        };
+        let peer_urls = vec![format!("https://{}", port.address)];
+        let caller = Caller { name: "n1".to_owned(), cluster: ClusterId::new(claimed), peer_urls, wants: N2 };
+        assert_eq!(newcomer.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
+    }
 }

@@ -214,6 +214,7 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
         is_restored: false,
         others: Vec::new(),
         callers,
+        ignored: Arc::default(),
     };
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

@@ -24,7 +24,7 @@ const CLUSTER: ClusterId = ClusterId::new(7);
 fn ports(ca: &Ca) -> [Tls; 2] {
     let peers = Verifier::Peers { member: "node".to_owned(), cluster: CLUSTER.into() };
     let clients = Verifier::Clients { hosts: vec![HERE.to_owned()], ca_files: vec![ca.cert()] };
-    [peers, clients].map(|verifier| Tls::open(ca.of_port("node", Some(ca))).unwrap().verified_by(verifier))
+    [peers, clients].map(|verifier| Tls::open(ca.of_port("node", Some(ca)), verifier).unwrap())
 }
 
 /// The parameters of a certificate that is good for both ports, after `change`.
@@ -113,7 +113,7 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
 fn rejected_files_are_tried_again_although_they_have_not_changed() {
     let (ca, next) = (Ca::with_node(HERE), Ca::with_node(HERE));
     let verifier = Verifier::Clients { hosts: Vec::new(), ca_files: vec![ca.cert()] };
-    let port = Tls::open(ca.of_port("node", None)).unwrap().verified_by(verifier);
+    let port = Tls::open(ca.of_port("node", None), verifier).unwrap();
     for name in ["node.crt", "node.key"] {
         fs::copy(next.dir.path().join(name), ca.dir.path().join(name)).unwrap();
     }
@@ -151,7 +151,9 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
         params.self_signed(&key).unwrap().pem()
     };
     let (name, past, soon) = (name.common_name().unwrap(), today() - DAY, today() + 12 * DAY + DAY / 2);
+    let rekeyed = params(name, 2 * YEAR).self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
     for (file, words, is_far) in [
+        (rekeyed + &issued(name, soon), Some("CA certificate expires in 12 days"), false),
         (issued(name, past), Some("ca.crt: the CA certificate has expired"), false),
         (
             issued(name, soon) + &issued("next", today() + YEAR),
@@ -169,6 +171,36 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
             assert_eq!(port.ca_expires().unwrap() > today() + WARNING, is_far);
         }
     }
+}
+
+#[test]
+fn a_certificate_that_does_not_verify_may_be_replaced_by_one_of_an_unknown_ca() {
+    for has_ca_file in [false, true] {
+        let (ca, public) = (Ca::new(), Ca::with_node(HERE));
+        ca.authority
+            .issue("node", changed(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)))
+            .unwrap();
+        let ca_files = Vec::from_iter(has_ca_file.then(|| ca.cert()));
+        let port =
+            Tls::open(ca.of_port("node", None), Verifier::Clients { hosts: Vec::new(), ca_files }).unwrap();
+        for name in ["node.crt", "node.key"] {
+            fs::copy(public.dir.path().join(name), ca.dir.path().join(name)).unwrap();
+        }
+        assert_eq!(reload(&port), None);
+        assert_eq!(port.warnings(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_certificate_of_another_cluster_is_reported_once_the_cluster_is_known() {
+    let ca = Ca::new();
+    let uri = SanType::URI("lograft://1/node".try_into().unwrap());
+    ca.authority.issue("node", changed(|new| new.subject_alt_names.push(uri))).unwrap();
+    let verifier = Verifier::Peers { member: "node".to_owned(), cluster: std::sync::OnceLock::new() };
+    let port = Tls::open(ca.of_port("node", Some(&ca)), verifier).unwrap();
+    assert_eq!(port.warnings(), [""; 0]);
+    port.set_cluster(CLUSTER);
+    assert!(port.warnings()[0].contains("will be refused"), "{:?}", port.warnings());
 }
 
 #[tokio::test]

@@ -183,16 +183,16 @@ impl Node {
         }
     }
 
-    /// Every reason within this node why it rejects writes or cannot store them.
+    /// Every reason within this node why it rejects writes or cannot store them, by the predicates that [`Self::dispatch`],
+    /// the credit's admission and the handover use.
     pub(super) fn write_blockers(&self) -> Vec<WriteBlocker> {
-        let mut blockers = Vec::from_iter(self.space_blocker());
-        // A log that cannot grow rejects writes as soon as its credit is used up.
-        if self.credit.disk_full() && !blockers.contains(&WriteBlocker::DiskFull) {
-            blockers.push(WriteBlocker::DiskFull);
-        }
-        blockers.extend(self.raft.is_stuck().then_some(WriteBlocker::DiskStuck));
-        blockers.extend(self.raft.leader().is_none().then_some(WriteBlocker::NoLeader));
-        blockers
+        let blockers = [
+            self.space_blocker().filter(|blocker| *blocker != WriteBlocker::DiskFull),
+            self.credit.disk_full().then_some(WriteBlocker::DiskFull),
+            self.raft.is_stuck().then_some(WriteBlocker::DiskStuck),
+            self.raft.leader().is_none().then_some(WriteBlocker::NoLeader),
+        ];
+        blockers.into_iter().flatten().collect()
     }
 
     /// Why only commands that free space may be proposed, regardless of the log's credit.

@@ -8,6 +8,8 @@ fn a_full_disk_refuses_writes_clearly_and_nothing_else() {
     bench.room(0, true);
     let write = bench.ask(set("a", "1"));
     assert_eq!(bench.error(write), Some(&RequestError::DiskFull { node: "n1".to_owned() }));
+    let blocker = bench.error(write).unwrap().write_blocker().unwrap();
+    assert!(bench.node.status().write_blockers.contains(&blocker));
     let read = bench.ask(get("a", Consistency::Linearizable));
     assert!(bench.response_to(read).is_some(), "reads go on");
     bench.room(PLENTY, false);
