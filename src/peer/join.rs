@@ -57,6 +57,8 @@ const LISTENS: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1))
 const LISTENS_HERE: Duration = Duration::from_millis(500);
 /// How often a node that looks for somebody here is asked whether this node is meant.
 const CALLER_QUESTIONS: u32 = 3;
+/// For this long after the start, it is asked at every call: its cluster may be electing a leader.
+const CALLER_PERIOD: Duration = Duration::from_secs(5);
 /// How many of them may wait to be asked. They call again.
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often the node logs whom it waits for.
@@ -191,7 +193,7 @@ impl Newcomer {
             true => LISTENS,
             false => Duration::ZERO,
         };
-        let (mut reminders, mut may_be_known) = (0, false);
+        let (mut reminders, mut may_be_known, mut listening_since) = (0, false, begun);
         let mut asked = BTreeMap::<(String, Vec<String>), u32>::new();
         loop {
             let mut missing = Vec::new();
@@ -220,14 +222,16 @@ impl Newcomer {
                 // One that calls and does not answer must not hold this node up for ever.
                 let times = asked.entry((caller.name.clone(), caller.peer_urls.clone())).or_default();
                 *times += 1;
-                if *times <= CALLER_QUESTIONS
-                    && let Some(outcome) = self.ask_caller(caller).await
-                {
-                    return outcome;
+                if *times <= CALLER_QUESTIONS || begun.elapsed() < CALLER_PERIOD {
+                    if let Some(outcome) = self.ask_caller(caller).await {
+                        return outcome;
+                    }
+                    // Its cluster may only have been unavailable for a moment, so wait for its next call.
+                    listening_since = Instant::now();
                 }
             }
             let waited = begun.elapsed();
-            if missing.is_empty() && self.would_found.is_some() && waited >= listens {
+            if missing.is_empty() && self.would_found.is_some() && listening_since.elapsed() >= listens {
                 // What one of them has written down counts more than what an empty directory says now.
                 founders.extend(written);
                 return Ok(JoinResult::Founder(founders));

@@ -97,7 +97,7 @@ fn expire(certs: &std::path::Path, node: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_expired_certificate_is_named_and_replaced_while_the_node_runs() {
+async fn an_expired_renewal_is_named_and_the_node_keeps_serving() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
     cluster.says("the cluster is ready", 0).await;
@@ -120,11 +120,10 @@ async fn an_expired_certificate_is_named_and_replaced_while_the_node_runs() {
     };
     until(&|(code, ..)| *code == 0).await;
     expire(&certs, "n1");
-    until(&|(code, _, errors)| *code == 2 && errors.contains("expired")).await;
-    let log = fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
-    assert!(log.contains("the certificate has expired: replace its file"), "{log}");
-    lograft(&["cert", "node", "n1", "--dir", certs.to_str().expect("text")]);
-    until(&|(code, ..)| *code == 0).await;
+    let log = || fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
+    until(&|(code, ..)| *code == 0 && log().contains("the new TLS files cannot be used")).await;
+    assert!(log().contains("expired"), "{}", log());
+    assert_eq!(get().0, 0);
     cluster.stop().await;
 }
 

@@ -128,5 +128,5 @@ async fn the_flags_of_another_cluster_change_nothing_and_that_is_said() {
     node.flags.push("--initial-cluster-token=another".to_owned());
     node.start();
     node.eventually_gets("k", |value| value.is_some_and(|value| value == "v")).await;
-    assert_eq!(node.logged("--initial-cluster-token cannot change that").len(), 1, "{}", node.log_tail());
+    assert_eq!(node.logged("overrides the bootstrap flags").len(), 1, "{}", node.log_tail());
 }
