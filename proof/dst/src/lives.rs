@@ -194,6 +194,11 @@ impl Life<'_> {
         }
         self.cluster.nodes[node].last_end = None;
         self.cluster.start(node);
+        if !self.cluster.nodes[node].flags.contains_key("initial-cluster") {
+            // Without that flag, it bootstraps a cluster of its own unless the others reach it while it listens.
+            self.cluster.repair();
+            self.cluster.run_for(Duration::from_secs(3))?;
+        }
         Ok(())
     }
 
