@@ -193,7 +193,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let mut writers = Vec::new();
     for number in 0..WRITERS {
         chance.shuffle(&mut nodes);
-        let command_timeout = Duration::from_millis(chance.pick(&[300, 1_500, 5_000]));
+        // Even the shortest one must leave time to connect, and for a forwarded write.
+        let round_trip = cluster.profile().nodes.round_trip();
+        let command_timeout = Duration::from_millis(chance.pick(&[300, 1_500, 5_000])).max(6 * round_trip);
         let library = |nodes: &[usize], request_ids| {
             Door::Library(
                 Client::new(&Options { request_ids, command_timeout, ..cluster.options(nodes) })
