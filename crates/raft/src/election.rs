@@ -136,7 +136,7 @@ impl Raft {
     }
 
     /// Unless this node trusts a leader, asks the voters whether they would vote for it in the next term.
-    fn poll(&mut self, out: &mut Effects) {
+    pub(super) fn poll(&mut self, out: &mut Effects) {
         if self.leader().is_some() {
             return;
         }
@@ -229,8 +229,9 @@ impl Raft {
         out: &mut Effects,
     ) {
         if request.term > self.term() && self.leader() == Some(from) {
-            // The leader itself campaigns, so it has stepped down.
-            self.step_down(out);
+            // The leader itself campaigns, so it has stepped down. It may be unable to receive the responses, so this
+            // node polls with its next tick, as after any other loss of its leader.
+            self.role = Role::Follower(Follower::default());
         }
         let sticky = self.leader().is_some() && !request.leadership_transfer;
         self.mark_vote(from, request, sticky);

@@ -140,6 +140,8 @@ impl Raft {
         if self.log.configuration().vote_result(answers) != VoteResult::Won {
             mark!(LeaderUnheard);
             self.step_down(out);
+            // This also shows followers that can still hear this node that it no longer leads.
+            self.poll(out);
             return;
         }
         leader.since_heartbeat_ticks += 1;
