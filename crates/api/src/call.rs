@@ -1,0 +1,171 @@
+//! What both front ends do around every handler: admit the request, read its body, and measure the response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::AUTHORIZATION;
+use axum::http::request::Parts;
+use axum::http::{Request, Response};
+use bytes::{Bytes, BytesMut};
+use futures_util::{FutureExt, StreamExt};
+use lograft_actor::traces::TRACEPARENT;
+use lograft_node::Limits;
+use lograft_service::{Error, MethodPolicy, Reason, RequestContext, RequestHead, Service};
+use tokio::time::{Instant, timeout_at};
+
+use crate::error::code_name;
+use crate::{FrontEnd, Served, Session};
+
+/// Who may call a method, and where.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Audience {
+    /// Users, on the client port.
+    Users,
+    /// Users on the client port, and every client on the metrics listener.
+    Observers,
+    /// Every client, on the client port.
+    Public,
+    /// Every client, on both.
+    Probes,
+}
+
+/// What a row of a method table says about admission.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Admit {
+    /// The value of `method` in metrics, and the name of the span.
+    pub(crate) label: &'static str,
+    pub(crate) audience: Audience,
+    pub(crate) is_stream: bool,
+    /// Memory that the method takes beyond its request and the response bytes that it reserves.
+    pub(crate) extra_bytes: usize,
+}
+
+/// An admitted request. The conversions in `v1` are its methods.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    pub(crate) front_end: Arc<FrontEnd>,
+    pub(crate) context: RequestContext,
+}
+
+impl Session {
+    /// Whether this connection's port serves methods for `audience`.
+    pub(crate) const fn serves(&self, audience: Audience) -> bool {
+        !self.is_observer || matches!(audience, Audience::Observers | Audience::Probes)
+    }
+
+    /// Admits a request and passes it to `handler`. `timeout`: how long the client waits. `render` turns an error into a
+    /// response.
+    pub(crate) async fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
+        self,
+        admit: Admit,
+        timeout: Option<Duration>,
+        request: Request<Body>,
+        render: fn(&Error) -> Response<Body>,
+        handler: impl FnOnce(Call, Parts, Body) -> F,
+    ) -> Served {
+        let (started, service) = (Instant::now(), &self.front_end.service);
+        let metrics = service.handle().metrics();
+        let (parts, body) = request.into_parts();
+        let parent = || parts.headers.get(TRACEPARENT).and_then(|parent| parent.to_str().ok());
+        let trace = metrics.traces().and_then(|traces| traces.begin(admit.label, parent()));
+        let header_bytes = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let path_bytes = parts.uri.path_and_query().map_or(0, |path| path.as_str().len());
+        let head = RequestHead {
+            policy: MethodPolicy {
+                is_public: matches!(admit.audience, Audience::Public | Audience::Probes),
+                is_stream: admit.is_stream,
+            },
+            line: (parts.method.as_str(), parts.uri.path()),
+            authorization: parts.headers.get(AUTHORIZATION).map(|value| value.as_bytes()),
+            size_bytes: admit.extra_bytes + path_bytes + header_bytes.sum::<usize>(),
+            timeout,
+            trace: trace.clone(),
+        };
+        let (result, reservation) = match service.admit(&self.connection, head).await {
+            Ok(context) => {
+                let reservation = context.reservation().clone();
+                let call = Call { front_end: Arc::clone(&self.front_end), context };
+                (handler(call, parts, body).await, Some(reservation))
+            }
+            Err(error) => (Err(error), None),
+        };
+        let response = result.unwrap_or_else(|error| render(&error));
+        let code = outcome_label(&response);
+        metrics.served(admit.label, code, started.elapsed());
+        if let Some(trace) = trace {
+            trace.end(code);
+        }
+        Served { response, reservation }
+    }
+}
+
+impl Call {
+    pub(crate) fn service(&self) -> &Service {
+        &self.front_end.service
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        self.service().limits()
+    }
+
+    /// Runs `work`, which processes `bytes`, on another thread if that is much.
+    pub(crate) fn offload<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> {
+        lograft_service::offload(&self.context, bytes, work)
+    }
+
+    /// Reads a whole body within `--request-timeout`, and grows the reservation as it arrives. What is only announced takes
+    /// no memory. `check` sees the bytes so far after each frame.
+    pub(crate) async fn read_body(
+        &mut self,
+        body: &mut axum::body::BodyDataStream,
+        check: impl Fn(&[u8]) -> Result<(), Error>,
+    ) -> Result<Bytes, Error> {
+        let timeout_ms = self.limits().request_timeout_ms;
+        let mut deadline = None;
+        // Most bodies have one frame, which is not copied.
+        let (mut first, mut joined) = (Bytes::new(), BytesMut::new());
+        loop {
+            let frame = match body.next().now_or_never() {
+                Some(frame) => frame,
+                None => {
+                    let deadline = deadline.get_or_insert_with(|| Instant::now() + Duration::from_millis(timeout_ms));
+                    Box::pin(timeout_at(*deadline, body.next())).await.map_err(|_| {
+                        let message = format!("not applied: the body did not arrive within {timeout_ms} ms");
+                        Error::rejected(Reason::RequestTimeout, message)
+                    })?
+                }
+            };
+            let Some(frame) = frame else { break };
+            let frame = frame.map_err(|error| Error::invalid(format!("the body ended early: {error}")))?;
+            if first.is_empty() && joined.is_empty() {
+                first = frame;
+            } else {
+                joined.extend_from_slice(&std::mem::take(&mut first));
+                joined.extend_from_slice(&frame);
+            }
+            let received = if joined.is_empty() { &first[..] } else { &joined[..] };
+            self.service().receive(&self.context, received.len())?;
+            check(received)?;
+        }
+        if deadline.is_some() {
+            self.context.restart_timeout();
+        }
+        Ok(if joined.is_empty() { first } else { joined.freeze() })
+    }
+}
+
+/// The value of `code` in the request metrics.
+fn outcome_label(response: &Response<Body>) -> &'static str {
+    // A gRPC error has only headers. The status of any other gRPC response is in its trailers, and is rarely an error.
+    match response.headers().get(tonic::Status::GRPC_STATUS) {
+        Some(code) => code_name(tonic::Code::from_bytes(code.as_bytes())),
+        None if response.status().is_client_error() => "CLIENT_ERROR",
+        None if response.status().is_server_error() => "SERVER_ERROR",
+        None => "OK",
+    }
+}

@@ -1,0 +1,127 @@
+//! How errors appear on the wire: the one table from reasons to gRPC codes, from which HTTP derives its status.
+
+use std::collections::HashMap;
+
+use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
+use lograft_service::{Detail, Error, Reason};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+/// The most bytes of a library's message that are kept before, and after, its `expected` part.
+const MAX_PART_BYTES: usize = 200;
+
+pub(crate) const fn code(error: &Error) -> Code {
+    match error.reason {
+        Reason::InvalidRequest
+        | Reason::KeyTooLarge
+        | Reason::ValueTooLarge
+        | Reason::RequestTooLarge
+        | Reason::TooManyOperations
+        | Reason::DuplicateKey
+        | Reason::TlsRequired
+        | Reason::RequestIdReused => Code::InvalidArgument,
+        Reason::RequestTimeout => Code::DeadlineExceeded,
+        Reason::UnknownMethod => Code::Unimplemented,
+        Reason::Unauthenticated | Reason::TokenExpired => Code::Unauthenticated,
+        Reason::PermissionDenied | Reason::ForbiddenOrigin => Code::PermissionDenied,
+        // For a write, the key's existence is a precondition.
+        Reason::KeyNotFound if error.outcome.is_some() => Code::FailedPrecondition,
+        Reason::NotFound
+        | Reason::KeyNotFound
+        | Reason::LeaseExpired
+        | Reason::RoleNotFound
+        | Reason::UserNotFound
+        | Reason::TokenNotFound
+        | Reason::MemberNotFound => Code::NotFound,
+        Reason::LeaseExists | Reason::TokenExists => Code::AlreadyExists,
+        Reason::ConditionFailed
+        | Reason::TxnTooLarge
+        | Reason::RequestIdExpired
+        | Reason::PartiallyApplied
+        | Reason::LeaseFull
+        | Reason::QuotaExceeded
+        | Reason::WouldLockOut
+        | Reason::MemberChangeRejected
+        | Reason::TransferFailed => Code::FailedPrecondition,
+        Reason::Compacted => Code::OutOfRange,
+        Reason::AuthStateFull | Reason::Overloaded | Reason::TooManyWatches | Reason::DiskFull => {
+            Code::ResourceExhausted
+        }
+        Reason::TooManyConnections
+        | Reason::AuditUnavailable
+        | Reason::NoLeader
+        | Reason::LeaderChanged
+        | Reason::NodeLagging
+        | Reason::OutcomeUnknown
+        | Reason::Bootstrapping
+        | Reason::ShuttingDown
+        | Reason::UpgradeRequired
+        | Reason::WrongCluster
+        | Reason::Unhealthy
+        | Reason::SnapshotFailed => Code::Unavailable,
+        Reason::BackupAborted => Code::Aborted,
+        Reason::Internal => Code::Unknown,
+    }
+}
+
+/// The headers that accompany an error, in both protocols.
+pub(crate) fn metadata(error: &Error) -> MetadataMap {
+    let mut metadata = MetadataMap::new();
+    if let Some(outcome) = error.outcome {
+        metadata.insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
+    }
+    match error.detail {
+        Some(Detail::ModRevision(found)) => drop(metadata.insert(FOUND_MOD_REVISION, found.get().into())),
+        Some(Detail::Cluster(own)) => drop(metadata.insert(CLUSTER_ID, own.get().into())),
+        None => {}
+    }
+    metadata
+}
+
+/// The gRPC status, with the reason as `google.rpc.ErrorInfo`.
+pub(crate) fn status(error: &Error) -> Status {
+    let details = ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, HashMap::new());
+    Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
+}
+
+/// The error of a message that a client stream failed to deliver.
+pub(crate) fn from_status(status: &Status) -> Error {
+    match status.get_details_error_info().and_then(|info| Reason::from_name(&info.reason)) {
+        Some(reason) => Error::rejected(reason, status.message()),
+        None => Error::invalid(format!("the request cannot be read: {}", shorten(status.message()))),
+    }
+}
+
+/// A parser's message, without more than 200 bytes of the input that it may quote.
+pub(crate) fn shorten(message: &str) -> String {
+    let (found, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
+    let cut = |part: &str| match part.floor_char_boundary(MAX_PART_BYTES) {
+        end if end < part.len() => format!("{}…", &part[..end]),
+        _ => part.to_owned(),
+    };
+    cut(found) + &cut(expected)
+}
+
+/// The code's name, as the gRPC documentation spells it.
+pub(crate) const fn code_name(code: Code) -> &'static str {
+    match code {
+        Code::Ok => "OK",
+        Code::Cancelled => "CANCELLED",
+        Code::Unknown => "UNKNOWN",
+        Code::InvalidArgument => "INVALID_ARGUMENT",
+        Code::DeadlineExceeded => "DEADLINE_EXCEEDED",
+        Code::NotFound => "NOT_FOUND",
+        Code::AlreadyExists => "ALREADY_EXISTS",
+        Code::PermissionDenied => "PERMISSION_DENIED",
+        Code::ResourceExhausted => "RESOURCE_EXHAUSTED",
+        Code::FailedPrecondition => "FAILED_PRECONDITION",
+        Code::Aborted => "ABORTED",
+        Code::OutOfRange => "OUT_OF_RANGE",
+        Code::Unimplemented => "UNIMPLEMENTED",
+        Code::Internal => "INTERNAL",
+        Code::Unavailable => "UNAVAILABLE",
+        Code::DataLoss => "DATA_LOSS",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+    }
+}

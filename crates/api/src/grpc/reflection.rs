@@ -1,0 +1,44 @@
+//! Server reflection, in v1 and in the v1alpha that older tools use.
+
+use std::sync::LazyLock;
+
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::service::Routes;
+use tonic_reflection::server::Builder;
+
+use super::MAX_NAME_REQUEST_BYTES;
+
+pub(super) const DESCRIPTOR_SETS: [&[u8]; 4] = [
+    lograft_proto::DESCRIPTOR_SET,
+    tonic_health::pb::FILE_DESCRIPTOR_SET,
+    tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
+    tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+];
+
+/// The services of every port.
+const COMMON: [&str; 3] =
+    ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+
+pub(super) fn for_clients() -> Routes {
+    // The descriptors take a while to parse.
+    static ROUTES: LazyLock<Routes> =
+        LazyLock::new(|| routes(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"]));
+    ROUTES.clone()
+}
+
+pub(super) fn for_peers() -> Routes {
+    static ROUTES: LazyLock<Routes> = LazyLock::new(|| routes(&["lograft.v1.Raft"]));
+    ROUTES.clone()
+}
+
+fn routes(services: &[&str]) -> Routes {
+    let builder = || {
+        let builder = Builder::configure().include_reflection_service(false);
+        let builder = DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
+        services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
+    };
+    let compiled = "the descriptors were compiled into the program";
+    let (v1, v1alpha) = (builder().build_v1().expect(compiled), builder().build_v1alpha().expect(compiled));
+    Routes::new(v1.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))
+        .add_service(v1alpha.max_decoding_message_size(MAX_NAME_REQUEST_BYTES).accept_compressed(Gzip))
+}

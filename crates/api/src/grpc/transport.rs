@@ -1,0 +1,311 @@
+//! Runs the handler of a method through tonic, after admission.
+//!
+//! tonic allocates as much memory as the first five bytes of a message announce. So it sees a single request message only once
+//! all of it has arrived and was counted. The messages of a client stream are small.
+
+use std::convert::Infallible;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Request, Response};
+use bytes::{Buf, Bytes};
+use futures_util::future::Map;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use lograft_actor::tasks::spawn;
+use lograft_node::limits::KIB;
+use lograft_service::{Error, Reason, Reservation};
+use prost::Message;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
+use tonic::codegen::Service;
+use tonic::server::Grpc;
+use tonic::{Status, Streaming};
+
+use super::{Kind, Method, SizeLimit, deadline, error_response};
+use crate::call::{Admit, Call};
+use crate::decode_guard::Nesting;
+use crate::error::{from_status, shorten, status};
+use crate::{Served, Session};
+
+/// What precedes each message: a flag for compression, and the length in big-endian order.
+const PREFIX_BYTES: usize = 5;
+
+/// tonic's buffers start at this size. Its default of 8 KiB is far more than most messages need.
+const BUFFER_BYTES: usize = 512;
+
+/// A stream's messages are batched up to this size, as in tonic's default.
+const BATCH_BYTES: usize = 32 * KIB;
+
+/// What a queued frame of a client stream takes beside its bytes.
+const FRAME_OVERHEAD_BYTES: usize = 128;
+
+/// What a reflection stream holds if its client reads nothing: a few descriptors.
+const REFLECTION_BYTES: usize = 200 * KIB;
+
+/// How long a reflection stream may last. Tools keep one open while they work.
+const REFLECTION_TIMEOUT: Duration = Duration::from_secs(300);
+
+type Messages<T> = BoxStream<'static, Result<T, Error>>;
+
+/// A request for a method of the table.
+pub(super) struct Incoming {
+    pub(super) session: Session,
+    pub(super) method: &'static Method,
+    pub(super) request: Request<Body>,
+}
+
+impl Incoming {
+    pub(super) fn unary<Req, Resp, F>(self, handler: impl Fn(Call, Req) -> F + Send) -> impl Future<Output = Served> + Send
+    where
+        Req: Message + Default + 'static,
+        Resp: Message + 'static,
+        F: Future<Output = Result<Resp, Error>> + Send,
+    {
+        let method = self.method;
+        self.exchange(0, move |mut call, parts, body| async move {
+            let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
+            let handler = Handler { call: Some(call), handler };
+            Ok(grpc(method, max_bytes).unary(handler, request).await.map(Body::new))
+        })
+    }
+
+    pub(super) fn server_stream<Req, Resp, F>(self, handler: fn(Call, Req) -> F) -> impl Future<Output = Served> + Send
+    where
+        Req: Message + Default + 'static,
+        Resp: Message + 'static,
+        F: Future<Output = Result<Messages<Resp>, Error>> + Send,
+    {
+        let method = self.method;
+        self.exchange(0, move |mut call, parts, body| async move {
+            let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
+            let handler = Handler { call: Some(call), handler: move |call, request| handler(call, request).map(to_wire) };
+            Ok(grpc(method, max_bytes).server_streaming(handler, request).await.map(Body::new))
+        })
+    }
+
+    pub(super) fn bidirectional<Req, Resp, F>(
+        self,
+        handler: fn(Call, Messages<Req>) -> F,
+    ) -> impl Future<Output = Served> + Send
+    where
+        Req: Message + Default + 'static,
+        Resp: Message + 'static,
+        F: Future<Output = Result<Messages<Resp>, Error>> + Send,
+    {
+        let method = self.method;
+        self.exchange(0, move |call, parts, body| async move {
+            let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
+            let max_bytes = method.limit.bytes(call.limits());
+            let handler = move |call, requests: Streaming<Req>| {
+                handler(call, requests.map_err(|status| from_status(&status)).boxed()).map(to_wire)
+            };
+            let handler = Handler { call: Some(call), handler };
+            Ok(grpc(method, max_bytes).streaming(handler, request).await.map(Body::new))
+        })
+    }
+
+    /// Passes a single request message to a generated server.
+    pub(super) fn standard(self) -> impl Future<Output = Served> + Send {
+        let method = self.method;
+        self.exchange(0, move |mut call, parts, body| async move {
+            let (request, _) = read_message(&mut call, method, parts, body).await?;
+            Ok(call_standard_service(&call, request).await)
+        })
+    }
+
+    pub(super) fn reflection(self) -> impl Future<Output = Served> + Send {
+        self.exchange(REFLECTION_BYTES, |call, parts, body| async move {
+            let body = Body::from_stream(body.into_data_stream().take_until(tokio::time::sleep(REFLECTION_TIMEOUT)));
+            let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
+            Ok(call_standard_service(&call, request).await)
+        })
+    }
+
+    fn exchange<F: Future<Output = Result<Response<Body>, Error>>>(
+        self,
+        extra_bytes: usize,
+        handler: impl FnOnce(Call, Parts, Body) -> F,
+    ) -> impl Future<Output = Served> {
+        let Self { session, method, request } = self;
+        let (label, audience, is_stream) = (method.label, method.audience, method.kind != Kind::Unary);
+        let timeout = deadline::timeout(request.headers());
+        session.exchange(Admit { label, audience, is_stream, extra_bytes }, timeout, request, error_response, handler)
+    }
+}
+
+async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<Body> {
+    let response: Result<_, Infallible> = call.front_end.standard_services.clone().call(request).await;
+    let Ok(response) = response;
+    response.map(Body::new)
+}
+
+fn to_wire<T: 'static>(messages: Result<Messages<T>, Error>) -> Result<BoxStream<'static, Result<T, Status>>, Error> {
+    Ok(messages?.map_err(|error| status(&error)).boxed())
+}
+
+/// Reads the only message of a request. Also returns its size after decompression.
+async fn read_message(
+    call: &mut Call,
+    method: &Method,
+    parts: Parts,
+    body: Body,
+) -> Result<(Request<Body>, usize), Error> {
+    let limit = method.limit.bytes(call.limits());
+    let check_size = |bytes| {
+        let flag = if matches!(method.limit, SizeLimit::Request) { " (--max-request-bytes)" } else { "" };
+        let message = || format!("request is {bytes} bytes, the limit is {limit}{flag}");
+        if bytes > limit { Err(Error::rejected(Reason::RequestTooLarge, message())) } else { Ok(()) }
+    };
+    let check = |received: &[u8]| match split_prefix(received) {
+        Some((_, length, rest)) if rest.len() > length => {
+            Err(Error::invalid("the request has more than one message: send one in each call"))
+        }
+        Some((_, length, _)) => check_size(length),
+        None => Ok(()),
+    };
+    let received = call.read_body(&mut body.into_data_stream(), check).await?;
+    let Some((is_compressed, _, message)) = split_prefix(&received).filter(|(_, length, rest)| rest.len() == *length)
+    else {
+        return Err(Error::invalid("the request cannot be read: its message is missing or incomplete"));
+    };
+    let mut max_bytes = message.len();
+    // A gzip stream ends with its uncompressed size. tonic then decompresses no more than that.
+    if let Some(size) = message.last_chunk().filter(|_| is_compressed) {
+        let size = u32::from_le_bytes(*size) as usize;
+        check_size(size)?;
+        max_bytes = max_bytes.max(size);
+        call.service().receive(&call.context, max_bytes)?;
+    }
+    Ok((Request::from_parts(parts, Body::from(received)), max_bytes))
+}
+
+/// Whether the first message is compressed, its announced length, and what follows the prefix.
+fn split_prefix(bytes: &[u8]) -> Option<(bool, usize, &[u8])> {
+    let (&[flag, length @ ..], rest) = bytes.split_first_chunk::<PREFIX_BYTES>()?;
+    Some((flag == 1, u32::from_be_bytes(length) as usize, rest))
+}
+
+/// Reads the body of a client stream as it arrives.
+///
+/// If the client takes no responses, its next requests are not polled, and would wait in the HTTP library where nothing counts
+/// them. Here every queued frame but the first is reserved, and the stream ends if that fails.
+fn read_ahead(body: Body, reservation: Reservation) -> Body {
+    let (queue, frames) = mpsc::unbounded_channel();
+    spawn(async move {
+        // Each queued frame holds a clone.
+        let (mut body, queued) = (body.into_data_stream(), Arc::new(()));
+        loop {
+            let frame = tokio::select! {
+                frame = body.next() => frame,
+                () = queue.closed() => None,
+            };
+            let Some(frame) = frame else { return };
+            let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
+                let reserve = || reservation.reserve_message(FRAME_OVERHEAD_BYTES + bytes.len());
+                let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
+                // A slice of the library's buffer would keep all of it.
+                Ok((Bytes::copy_from_slice(&bytes), memory.map_err(|error| status(&error))?, Arc::clone(&queued)))
+            });
+            let has_failed = frame.is_err();
+            if queue.send(frame).is_err() || has_failed {
+                return;
+            }
+        }
+    });
+    Body::from_stream(UnboundedReceiverStream::new(frames).map_ok(|(bytes, ..)| bytes))
+}
+
+fn grpc<Req, Resp>(method: &Method, max_bytes: usize) -> Grpc<Codec<Req, Resp>>
+where
+    Req: Message + Default + 'static,
+    Resp: Message + 'static,
+{
+    Grpc::new(Codec { guard: method.guard, types: PhantomData })
+        .accept_compressed(CompressionEncoding::Gzip)
+        .max_decoding_message_size(max_bytes)
+}
+
+/// A handler as the service that tonic calls, once.
+struct Handler<H> {
+    call: Option<Call>,
+    handler: H,
+}
+
+impl<Req, Resp, F, H> Service<tonic::Request<Req>> for Handler<H>
+where
+    H: Fn(Call, Req) -> F,
+    F: Future<Output = Result<Resp, Error>>,
+{
+    type Response = tonic::Response<Resp>;
+    type Error = Status;
+    type Future = Map<F, fn(Result<Resp, Error>) -> Result<tonic::Response<Resp>, Status>>;
+
+    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Status>> {
+        std::task::Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: tonic::Request<Req>) -> Self::Future {
+        let call = self.call.take().expect("tonic calls a service once per request");
+        (self.handler)(call, request.into_inner())
+            .map(|result| result.map(tonic::Response::new).map_err(|error| status(&error)))
+    }
+}
+
+/// Protobuf, with the decode guard and our own errors.
+struct Codec<Req, Resp> {
+    guard: Option<&'static Nesting>,
+    types: PhantomData<fn() -> (Req, Resp)>,
+}
+
+impl<Req: Message + Default + 'static, Resp: Message + 'static> tonic::codec::Codec for Codec<Req, Resp> {
+    type Encode = Resp;
+    type Decode = Req;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self { ..*self }
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self { ..*self }
+    }
+}
+
+impl<Req, Resp: Message> tonic::codec::Encoder for Codec<Req, Resp> {
+    type Item = Resp;
+    type Error = Status;
+
+    fn encode(&mut self, message: Resp, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        // Growing by doubling would hold up to twice the memory that was reserved.
+        buffer.reserve(message.encoded_len());
+        message.encode_raw(buffer);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
+    }
+}
+
+impl<Req: Message + Default, Resp> tonic::codec::Decoder for Codec<Req, Resp> {
+    type Item = Req;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Req>, Status> {
+        if let Some(guard) = self.guard {
+            guard.check(buffer.chunk()).map_err(|error| status(&error))?;
+        }
+        let unreadable = |error: prost::DecodeError| format!("the request cannot be read: {}", shorten(&error.to_string()));
+        Req::decode(buffer).map(Some).map_err(|error| status(&Error::invalid(unreadable(error))))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, BATCH_BYTES)
+    }
+}

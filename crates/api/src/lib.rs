@@ -1,0 +1,113 @@
+//! The front ends of the client port: [`grpc`] and [`http`].
+//!
+//! A front end declares a table of its methods and converts between its wire format and the domain types of
+//! [`lograft_service`]. Authentication, authorization, audit and memory limits come from there. Both front ends speak the
+//! messages of `lograft.v1`, so they share their conversions in `v1`.
+
+#![forbid(unsafe_code)]
+
+mod call;
+mod decode_guard;
+mod error;
+pub mod grpc;
+pub mod http;
+#[cfg(any(test, fuzzing, feature = "testing"))]
+pub mod testing;
+mod v1;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::{Request, Response};
+use futures_util::future::BoxFuture;
+use lograft_node::{Header, MemberStatus};
+use lograft_service::{Admission, Connection, Error, Remote, Reservation, Service};
+use tonic::service::Routes;
+
+pub use v1::status_response;
+
+/// Fetches the status of other members, for `Cluster.Status` with `others`.
+pub trait PeerStatus: Debug + Send + Sync {
+    /// The status of `member`, or why there is none. `own` identifies this node.
+    fn status(
+        &self,
+        own: Header,
+        member: MemberStatus,
+    ) -> BoxFuture<'static, Result<lograft_proto::v1::StatusResponse, String>>;
+}
+
+/// The front ends of one port, with its own admission control.
+#[derive(Debug)]
+pub struct FrontEnd {
+    service: Service,
+    admission: Arc<Admission>,
+    peers: Arc<dyn PeerStatus>,
+    /// gRPC health and reflection.
+    standard_services: Routes,
+    http: Router,
+}
+
+/// One connection to a [`FrontEnd`].
+#[derive(Clone, Debug)]
+pub struct Session {
+    front_end: Arc<FrontEnd>,
+    connection: Arc<Connection>,
+    is_observer: bool,
+}
+
+/// A response, and the memory that it holds.
+#[derive(Debug)]
+pub struct Served {
+    /// Its body may still be produced over time.
+    pub response: Response<Body>,
+    /// Must be kept until the last byte is written or dropped. `None` if the request was not admitted.
+    pub reservation: Option<Reservation>,
+}
+
+impl FrontEnd {
+    /// Creates the front ends of a port.
+    pub fn new(service: Service, peers: Arc<dyn PeerStatus>) -> Arc<Self> {
+        Arc::new(Self {
+            admission: Admission::new(service.limits()),
+            standard_services: grpc::client_port_services(service.handle().clone()),
+            http: http::router(),
+            service,
+            peers,
+        })
+    }
+
+    /// The port's admission control.
+    pub const fn admission(&self) -> &Arc<Admission> {
+        &self.admission
+    }
+
+    /// Registers a new connection.
+    pub fn connect(self: &Arc<Self>, remote: Remote) -> Session {
+        let is_observer = remote.is_observer;
+        Session { front_end: Arc::clone(self), connection: self.admission.connect(remote), is_observer }
+    }
+}
+
+impl Session {
+    /// Serves one request.
+    pub fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Served> {
+        if grpc::is_grpc(&request) { grpc::serve(self.clone(), request) } else { http::serve(self.clone(), request) }
+    }
+
+    /// See [`Connection::is_saturated`].
+    pub fn is_saturated(&self) -> bool {
+        self.connection.is_saturated()
+    }
+}
+
+/// The error as a response in the protocol of `request`.
+pub fn error_response<B>(request: &Request<B>, error: &Error) -> Response<Body> {
+    if grpc::is_grpc(request) { grpc::error_response(error) } else { http::error_response(error) }
+}
+
+/// Every value of the label `method` in the request metrics.
+pub fn metric_labels() -> impl Iterator<Item = &'static str> {
+    grpc::metric_labels().chain([http::METRIC_LABEL])
+}

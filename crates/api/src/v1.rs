@@ -1,0 +1,86 @@
+//! Conversion between the messages of `lograft.v1` and the service's domain types, as methods of [`Call`](crate::call::Call).
+//!
+//! On the wire, a key or a value is text in one field or bytes in another. A request may use either, and a response uses the
+//! text field if it can.
+
+mod auth;
+mod cluster;
+mod kv;
+mod lease;
+mod txn;
+mod watch;
+
+use bytes::Bytes;
+use lograft_kv::{KeyRange, Once, VersionedValue};
+use lograft_node::{Consistency, Header, Limits};
+use lograft_proto::v1;
+use lograft_service::{Error, validate};
+use lograft_types::Revision;
+
+pub use cluster::status_response;
+pub(crate) use watch::watch_response;
+
+/// The two fields in which a request may give the same bytes.
+type TextOrBytes = (String, Bytes);
+
+fn either(field: &str, (text, bytes): TextOrBytes) -> Result<Bytes, Error> {
+    match (text.is_empty(), bytes.is_empty()) {
+        (false, false) => Err(Error::invalid(format!("{field} and {field}_bytes are both given: give one of them"))),
+        (false, true) => Ok(text.into()),
+        (true, _) => Ok(bytes),
+    }
+}
+
+fn text_or_bytes(bytes: &Bytes) -> TextOrBytes {
+    str::from_utf8(bytes).map_or_else(|_| (String::new(), bytes.clone()), |text| (text.to_owned(), Bytes::new()))
+}
+
+/// A prefix or a bound, which may be empty.
+fn bound(field: &str, given: TextOrBytes, limits: &Limits) -> Result<Bytes, Error> {
+    let bytes = either(field, given)?;
+    validate::bound(field, &bytes, limits)?;
+    Ok(bytes)
+}
+
+/// The keys that begin with `prefix`, from `start` on and before `end`. An empty one does not restrict the range.
+fn key_range(prefix: TextOrBytes, start: TextOrBytes, end: TextOrBytes, limits: &Limits) -> Result<KeyRange, Error> {
+    let (prefix, start) = (bound("prefix", prefix, limits)?, bound("start", start, limits)?);
+    let end = Some(bound("end", end, limits)?).filter(|end| !end.is_empty());
+    Ok(KeyRange::prefix(&prefix).and(&KeyRange { start, end }))
+}
+
+fn request_id(id: String, issued_revision: u64) -> Option<Once> {
+    let issued = (issued_revision > 0).then(|| Revision::new(issued_revision));
+    (!id.is_empty() || issued.is_some()).then_some(Once { id, issued })
+}
+
+const fn consistency(serializable: bool) -> Consistency {
+    if serializable { Consistency::Serializable } else { Consistency::Linearizable }
+}
+
+fn header(header: Header) -> Option<v1::Header> {
+    Some(v1::Header {
+        cluster_id: header.cluster.get(),
+        node_id: header.node.get(),
+        term: header.term.get(),
+        revision: header.revision.get(),
+    })
+}
+
+fn key_value(kv: &lograft_kv::KeyValue) -> v1::KeyValue {
+    stored_value(&kv.key, &kv.stored)
+}
+
+fn stored_value(key: &Bytes, stored: &VersionedValue) -> v1::KeyValue {
+    let ((key, key_bytes), (value, value_bytes)) = (text_or_bytes(key), text_or_bytes(&stored.value));
+    v1::KeyValue {
+        key,
+        value,
+        create_revision: stored.create_revision.get(),
+        mod_revision: stored.mod_revision.get(),
+        version: stored.version,
+        lease: stored.lease.get(),
+        key_bytes,
+        value_bytes,
+    }
+}

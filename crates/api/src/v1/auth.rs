@@ -1,0 +1,82 @@
+//! Roles, users and tokens.
+
+use lograft_kv::{AccessChange, KeyRight, Resources, Role, Token, User};
+use lograft_proto::v1;
+use lograft_service::{AuthOverview, Error};
+
+use super::{either, header, text_or_bytes};
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn show_auth(self) -> Result<v1::ShowAuthResponse, Error> {
+        let reply = self.service().show_auth(&self.context).await?;
+        let AuthOverview { access, usage } = reply.value;
+        let roles = access.roles.iter().map(|(name, of)| role(name, of, usage.get(name).copied()));
+        Ok(v1::ShowAuthResponse {
+            header: header(reply.header),
+            enabled: access.enabled,
+            roles: roles.collect(),
+            users: access.users.iter().map(|(name, of)| user(name, of)).collect(),
+            tokens: access.users.iter().flat_map(|(name, of)| tokens(name, of)).collect(),
+        })
+    }
+
+    pub(crate) async fn change_auth(self, request: v1::ChangeAuthRequest) -> Result<v1::ChangeAuthResponse, Error> {
+        let of = self.service().change_auth(&self.context, access_change(request)?).await?;
+        Ok(v1::ChangeAuthResponse { header: header(of) })
+    }
+}
+
+fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> {
+    use v1::change_auth_request::Change;
+    Ok(match request.change {
+        Some(Change::Enabled(true)) => AccessChange::Enable,
+        Some(Change::Enabled(false)) => AccessChange::Disable,
+        Some(Change::SetRole(v1::Role { name, keys, operator, observer, backup, lease, quota, used: _ })) => {
+            let keys = keys.into_iter().map(|v1::KeyRight { prefix, prefix_bytes, read, write }| {
+                Ok(KeyRight { prefix: either("prefix", (prefix, prefix_bytes))?, read, write })
+            });
+            let keys = keys.collect::<Result<_, Error>>()?;
+            let v1::Resources { keys: max_keys, bytes, leases, watches } = quota.unwrap_or_default();
+            let quota = Resources { keys: max_keys, bytes, leases, watches };
+            AccessChange::SetRole { name, role: Role { keys, operator, observer, backup, lease, quota } }
+        }
+        Some(Change::RemoveRole(name)) => AccessChange::RemoveRole { name },
+        Some(Change::SetUser(v1::User { tokens, .. })) if !tokens.is_empty() => {
+            return Err(Error::invalid("set_user takes no tokens: add them one by one"));
+        }
+        Some(Change::SetUser(user)) => AccessChange::SetUser { name: user.name, roles: user.roles.into_iter().collect() },
+        Some(Change::RemoveUser(name)) => AccessChange::RemoveUser { name },
+        Some(Change::AddToken(v1::Token { user, sha256, expires_in_s, .. })) => {
+            AccessChange::AddToken { user, sha256, created_s: 0, expires_s: expires_in_s }
+        }
+        Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => AccessChange::RemoveToken { user, sha256 },
+        None => return Err(Error::invalid("the request has no change that this version knows")),
+    })
+}
+
+fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
+    let right = |right: &KeyRight| {
+        let (prefix, prefix_bytes) = text_or_bytes(&right.prefix);
+        v1::KeyRight { prefix, prefix_bytes, read: right.read, write: right.write }
+    };
+    let resources = |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
+    let &Role { ref keys, operator, observer, backup, lease, quota } = role;
+    let (keys, quota) = (keys.iter().map(right).collect(), (!quota.is_nothing()).then(|| resources(quota)));
+    v1::Role { name: name.to_owned(), keys, operator, observer, backup, lease, quota, used: used.map(resources) }
+}
+
+fn user(name: &str, user: &User) -> v1::User {
+    let (roles, tokens) = (user.roles.iter().cloned().collect(), user.tokens.keys().cloned().collect());
+    v1::User { name: name.to_owned(), roles, tokens }
+}
+
+fn tokens(name: &str, user: &User) -> impl Iterator<Item = v1::Token> {
+    user.tokens.iter().map(|(sha256, &Token { created_s, expires_s })| v1::Token {
+        user: name.to_owned(),
+        sha256: sha256.clone(),
+        created_s,
+        expires_s,
+        ..Default::default()
+    })
+}

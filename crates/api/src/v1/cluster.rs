@@ -1,0 +1,201 @@
+//! Status, health, membership, leadership, snapshots and backups.
+
+use std::time::UNIX_EPOCH;
+
+use futures_util::future::join_all;
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use lograft_node::{MemberStatus, WriteBlocker};
+use lograft_proto::v1;
+use lograft_service::{BackupOptions, Error, Members, NodeStatus, PortStatus, Reply};
+use lograft_types::{ConfiguredMember, LogIndex, MemberChange, Membership, NodeId};
+
+use super::header;
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn status(self, request: v1::StatusRequest) -> Result<v1::StatusResponse, Error> {
+        let status = self.service().status(&self.context).await?;
+        let own = status.node.header;
+        let others = status.node.members.iter().filter(|member| request.others && member.id != own.node);
+        let others = others.map(async |member| {
+            let (status, error) = match self.front_end.peers.status(own, member.clone()).await {
+                Ok(status) => (Some(status), String::new()),
+                Err(error) => (None, error),
+            };
+            v1::OtherMember { name: member.name.clone(), status, error }
+        });
+        let others = join_all(others.collect::<Vec<_>>()).await;
+        Ok(v1::StatusResponse { others, ..status_response(status) })
+    }
+
+    pub(crate) async fn health(self) -> Result<v1::HealthResponse, Error> {
+        let cluster_id = self.service().health(&self.context).await?.get();
+        Ok(v1::HealthResponse { header: Some(v1::Header { cluster_id, ..Default::default() }) })
+    }
+
+    pub(crate) async fn member_list(self, request: v1::MemberListRequest) -> Result<v1::MemberListResponse, Error> {
+        self.service().members(&self.context, request.serializable).await.map(member_list)
+    }
+
+    pub(crate) async fn member_change(self, request: v1::MemberChangeRequest) -> Result<v1::MemberChangeResponse, Error> {
+        let changes = request.changes.into_iter().map(member_change).collect::<Result<_, _>>()?;
+        let v1::MemberListResponse { header, members, leader_id, last_index } =
+            member_list(self.service().change_members(&self.context, changes).await?);
+        Ok(v1::MemberChangeResponse { header, members, leader_id, last_index })
+    }
+
+    pub(crate) async fn transfer_leadership(
+        self,
+        request: v1::TransferLeadershipRequest,
+    ) -> Result<v1::TransferLeadershipResponse, Error> {
+        let Reply { header: of, value: (id, leader) } = self.service().transfer_leadership(&self.context, &request.to).await?;
+        Ok(v1::TransferLeadershipResponse { header: header(of), leader_id: id.get(), leader })
+    }
+
+    pub(crate) async fn snapshot(self) -> Result<v1::SnapshotResponse, Error> {
+        let Reply { header: of, value: file } = self.service().snapshot(&self.context).await?;
+        let index = file.last.index.get();
+        Ok(v1::SnapshotResponse { header: header(of), index, keys: file.keys, size_bytes: file.size_bytes })
+    }
+
+    pub(crate) async fn backup_chunks(
+        self,
+        request: v1::BackupRequest,
+    ) -> Result<BoxStream<'static, Result<v1::BackupChunk, Error>>, Error> {
+        let options = BackupOptions { serializable: request.serializable, stamped: request.stamped };
+        let backup = self.service().backup(&self.context, options).await?;
+        let (header, size_bytes, mut sent_bytes) = (header(backup.header), backup.size_bytes, 0);
+        let chunks = backup.chunks.map_ok(move |data| {
+            let offset = sent_bytes;
+            sent_bytes += data.len() as u64;
+            v1::BackupChunk { header, offset, data, size_bytes }
+        });
+        Ok(chunks.boxed())
+    }
+}
+
+fn member_change(change: v1::MemberChange) -> Result<MemberChange, Error> {
+    use v1::member_change::Change;
+    Ok(match change.change {
+        Some(Change::Add(v1::AddMember { name, peer_urls, no_auto_promote })) => {
+            MemberChange::Add { name, peer_urls, no_auto_promote }
+        }
+        Some(Change::Promote(v1::PromoteMember { member })) => MemberChange::Promote { member },
+        Some(Change::Remove(v1::RemoveMember { member })) => MemberChange::Remove { member },
+        Some(Change::Update(v1::UpdateMember { member, peer_urls })) => MemberChange::Update { member, peer_urls },
+        None => return Err(Error::invalid("a change is none of add, promote, remove and update: this node knows no other")),
+    })
+}
+
+/// The members of a committed configuration. What a configuration lacks is filled in from this node's status.
+fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
+    let Members { membership: Membership { voters, learners, members, .. }, status } = reply.value;
+    let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
+    let convert = |configured: ConfiguredMember| {
+        let known = known.iter().find(|known| known.id == configured.id).cloned().map(member).unwrap_or_default();
+        let learner = learners.contains(&configured.id);
+        v1::Member {
+            id: configured.id.get(),
+            name: configured.name,
+            peer_urls: configured.peer_urls,
+            learner,
+            leaving: !learner && !voters.contains(&configured.id),
+            incarnation: configured.incarnation,
+            pinned: configured.incarnation != 0,
+            added_index: configured.added_index.get(),
+            feature_level: u64::from(configured.feature_level).max(known.feature_level),
+            no_auto_promote: configured.no_auto_promote,
+            ..known
+        }
+    };
+    let mut members: Vec<_> = members.into_iter().map(convert).collect();
+    members.sort_by(|one, other| (&one.name, one.added_index).cmp(&(&other.name, other.added_index)));
+    v1::MemberListResponse {
+        header: header(reply.header),
+        members,
+        leader_id: status.as_ref().and_then(|status| status.leader).map_or(0, NodeId::get),
+        last_index: status.map_or(0, |status| status.last_index.get()),
+    }
+}
+
+/// A node's own status, without that of the other members.
+pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
+    let NodeStatus { node, version, ports, warnings, latencies, clock, disk_usage } = status;
+    let port = |port: PortStatus| v1::PortStatus {
+        of: port.audience.to_owned(),
+        tls: port.is_tls,
+        certificate_expires: port.certificate_expires_s,
+        ca_expires: port.ca_expires_s,
+    };
+    let latencies = latencies.into_iter().map(|(stage, p99)| v1::StageLatency {
+        stage: stage.as_str().to_owned(),
+        p99_us: u64::try_from(p99.as_micros()).unwrap_or(u64::MAX),
+    });
+    v1::StatusResponse {
+        header: header(node.header),
+        name: node.name,
+        version: version.to_owned(),
+        role: node.role.as_str().to_owned(),
+        leader_id: node.leader.map_or(0, NodeId::get),
+        first_index: node.first_index.get(),
+        last_index: node.last_index.get(),
+        commit_index: node.commit_index.get(),
+        applied_index: node.applied_index.get(),
+        state_hash: format!("{:032x}", node.state_hash),
+        members: node.members.into_iter().map(member).collect(),
+        persisted_index: node.persisted_index.get(),
+        keys: node.keys,
+        log_size_bytes: node.log_size_bytes,
+        database_index: node.database_index.get(),
+        database_size_bytes: node.database_size_bytes,
+        pending_requests: node.pending_requests,
+        refused_messages: node.refused_messages,
+        disk_full: node.disk_full,
+        disk_stuck: node.write_blockers.contains(&WriteBlocker::DiskStuck),
+        write_blockers: node.write_blockers.iter().map(write_blocker).collect(),
+        disk_usage: disk_usage.map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
+        feature_level: node.feature_level.into(),
+        all_pinned: node.all_pinned,
+        configuration_index: node.configuration_index.get(),
+        ports: ports.into_iter().map(port).collect(),
+        warnings,
+        leases: node.leases,
+        latencies: latencies.collect(),
+        clock_ms: u64::try_from(clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        others: Vec::new(),
+    }
+}
+
+fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
+    use v1::write_blocker::Reason;
+    let reason = match blocker {
+        WriteBlocker::NoLeader => Reason::NoLeader,
+        WriteBlocker::ShuttingDown => Reason::ShuttingDown,
+        WriteBlocker::DiskFull => Reason::DiskFull,
+        WriteBlocker::QuorumDiskFull { .. } => Reason::QuorumDiskFull,
+        WriteBlocker::DiskStuck => Reason::DiskStuck,
+        WriteBlocker::AuditLog { .. } => Reason::AuditLog,
+    };
+    v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }
+}
+
+fn member(member: MemberStatus) -> v1::Member {
+    v1::Member {
+        id: member.id.get(),
+        name: member.name,
+        peer_urls: member.peer_urls,
+        client_urls: member.client_urls,
+        match_index: member.match_index.map_or(0, LogIndex::get),
+        progress: member.progress.unwrap_or_default().to_owned(),
+        learner: member.learner,
+        leaving: member.leaving,
+        incarnation: member.incarnation,
+        pinned: member.pinned,
+        added_index: member.added_index.get(),
+        feature_level: member.feature_level.into(),
+        no_auto_promote: member.no_auto_promote,
+        losses: member.losses,
+        waits_for: member.waits_for.unwrap_or_default(),
+        copy_urls: member.copy_urls,
+    }
+}

@@ -1,0 +1,62 @@
+//! Leases.
+
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use lograft_proto::v1;
+use lograft_service::{Error, KeptAlive, LeaseInfo, LeaseStatus, Reply};
+use lograft_types::LeaseId;
+
+use super::{header, key_value};
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn grant(self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
+        let v1::GrantRequest { ttl_ms, id, name } = grant;
+        let reply = self.service().grant(&self.context, (id != 0).then(|| LeaseId::new(id)), ttl_ms, name).await?;
+        Ok(v1::GrantResponse { header: header(reply.header), id: reply.value.get(), ttl_ms })
+    }
+
+    pub(crate) async fn revoke(self, revoke: v1::RevokeRequest) -> Result<v1::RevokeResponse, Error> {
+        let reply = self.service().revoke(&self.context, LeaseId::new(revoke.id)).await?;
+        Ok(v1::RevokeResponse { header: header(reply.header), deleted: reply.value })
+    }
+
+    pub(crate) async fn keep_alive(self, keep: v1::KeepAliveRequest) -> Result<v1::KeepAliveResponse, Error> {
+        self.service().keep_alive(&self.context, LeaseId::new(keep.id)).await.map(kept_alive)
+    }
+
+    pub(crate) async fn keep_alive_stream(
+        self,
+        requests: BoxStream<'static, Result<v1::KeepAliveRequest, Error>>,
+    ) -> Result<BoxStream<'static, Result<v1::KeepAliveResponse, Error>>, Error> {
+        let leases = requests.map_ok(|keep| LeaseId::new(keep.id)).boxed();
+        Ok(self.service().keep_alive_stream(&self.context, leases).await?.map_ok(kept_alive).boxed())
+    }
+
+    pub(crate) async fn time_to_live(self, request: v1::TimeToLiveRequest) -> Result<v1::TimeToLiveResponse, Error> {
+        let v1::TimeToLiveRequest { id, keys, start_after } = request;
+        let reply = self.service().time_to_live(&self.context, LeaseId::new(id), keys.then_some(start_after)).await?;
+        let LeaseStatus { time, keys } = reply.value;
+        Ok(v1::TimeToLiveResponse {
+            header: header(reply.header),
+            id,
+            ttl_ms: time.ttl_ms,
+            left_ms: time.left_ms,
+            kvs: keys.items.iter().map(key_value).collect(),
+            more: keys.more,
+        })
+    }
+
+    pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
+        let reply = self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
+        let info = |LeaseInfo { id, ttl_ms, owner, label }| {
+            let (name, granted_s) = label.map(|label| (label.name, label.since_s)).unwrap_or_default();
+            v1::LeaseInfo { id: id.get(), ttl_ms, owner: owner.unwrap_or_default(), name, granted_s }
+        };
+        let leases = reply.value.items.into_iter().map(info).collect();
+        Ok(v1::LeaseListResponse { header: header(reply.header), leases, more: reply.value.more })
+    }
+}
+
+fn kept_alive(reply: Reply<KeptAlive>) -> v1::KeepAliveResponse {
+    v1::KeepAliveResponse { header: header(reply.header), id: reply.value.lease.get(), ttl_ms: reply.value.ttl_ms }
+}

@@ -1,0 +1,138 @@
+//! Transactions.
+
+use lograft_kv::{Compare, CompareTarget, KeyValue, Op, OpEffect, Operand, Ordering, Txn, TxnEffect};
+use lograft_node::Limits;
+use lograft_proto::v1;
+use lograft_service::{Error, Reply};
+use lograft_types::{LeaseId, Revision};
+
+use super::{consistency, either, header, key_value, kv, request_id};
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn txn(self, mut txn: v1::TxnRequest) -> Result<v1::TxnResponse, Error> {
+        let request_id = request_id(std::mem::take(&mut txn.request_id), txn.issued_revision);
+        let if_lease = txn.if_lease.take().map(LeaseId::new);
+        let mut converter = Converter { limits: self.limits(), only_serializable: None };
+        let txn = Txn { if_lease, ..converter.txn(txn)? };
+        let consistency = consistency(converter.only_serializable == Some(true));
+        let Reply { header: of, value } = self.service().txn(&self.context, txn, request_id, consistency).await?;
+        Ok(self.offload(value.size_bytes(), move || v1::TxnResponse { header: header(of), ..results(value) }).await)
+    }
+}
+
+/// The decoders limit the depth of a request, and so that of this recursion.
+struct Converter<'a> {
+    limits: &'a Limits,
+    /// Whether all reads so far are serializable; `None` before the first.
+    only_serializable: Option<bool>,
+}
+
+impl Converter<'_> {
+    fn txn(&mut self, txn: v1::TxnRequest) -> Result<Txn, Error> {
+        check_no_options(None, txn.if_lease, &txn.request_id)?;
+        let compare = txn.compare.into_iter().map(compare).collect::<Result<_, _>>()?;
+        let mut operations = |operations: Vec<v1::Op>| -> Result<Vec<Op>, Error> {
+            operations.into_iter().map(|operation| self.operation(operation)).collect()
+        };
+        Ok(Txn { if_lease: None, compare, success: operations(txn.success)?, failure: operations(txn.failure)? })
+    }
+
+    fn operation(&mut self, operation: v1::Op) -> Result<Op, Error> {
+        use v1::op::Op as Wire;
+        Ok(match operation.op {
+            Some(Wire::Set(set)) => {
+                check_no_options(set.if_mod_revision, set.if_lease, &set.request_id)?;
+                let prev_kv = set.prev_kv;
+                let (key, value, lease) = kv::set_arguments(set)?;
+                Op::Set { key, value, lease, prev_kv }
+            }
+            Some(Wire::Delete(delete)) => {
+                check_no_options(delete.if_mod_revision, delete.if_lease, &delete.request_id)?;
+                Op::Delete { key: either("key", (delete.key, delete.key_bytes))?, prev_kv: delete.prev_kv }
+            }
+            Some(Wire::DeleteRange(delete)) => {
+                check_no_options(None, delete.if_lease, &delete.request_id)?;
+                if delete.limit > 0 {
+                    return Err(Error::invalid("a DeleteRange in a transaction has no limit: give it an end"));
+                }
+                Op::DeleteRange { prev_kv: delete.prev_kv, range: kv::deleted_range(delete, self.limits)? }
+            }
+            Some(Wire::Get(get)) => {
+                self.note_read(get.serializable);
+                Op::Get { key: either("key", (get.key, get.key_bytes))? }
+            }
+            Some(Wire::List(list)) => {
+                self.note_read(list.serializable);
+                Op::List(kv::selection(list, self.limits)?)
+            }
+            Some(Wire::Txn(inner)) => Op::Txn(self.txn(inner)?),
+            None => return Err(Error::invalid("an operation is empty, or unknown to this version")),
+        })
+    }
+
+    fn note_read(&mut self, serializable: bool) {
+        self.only_serializable = Some(serializable && self.only_serializable.unwrap_or(true));
+    }
+}
+
+fn compare(compare: v1::Compare) -> Result<Compare, Error> {
+    use v1::compare::{Operand as Wire, Result as Relation};
+    let invalid = |what: &str| Error::invalid(format!("a comparison {what}"));
+    let key = either("key", (compare.key, compare.key_bytes))?;
+    let prefix = either("prefix", (compare.prefix, compare.prefix_bytes))?;
+    let keys = match (key.is_empty(), prefix.is_empty()) {
+        (false, true) => CompareTarget::Key(key),
+        (true, false) => CompareTarget::Prefix(prefix),
+        (true, true) => return Err(invalid("has neither a key nor a prefix")),
+        (false, false) => return Err(invalid("has both a key and a prefix")),
+    };
+    let result = match Relation::try_from(compare.result) {
+        Ok(Relation::Equal) => Ordering::Equal,
+        Ok(Relation::NotEqual) => Ordering::NotEqual,
+        Ok(Relation::Greater) => Ordering::Greater,
+        Ok(Relation::Less) => Ordering::Less,
+        Err(_) => return Err(invalid(&format!("has the unknown result {}", compare.result))),
+    };
+    let operand = match compare.operand {
+        Some(Wire::Value(value)) => Operand::Value(value.into()),
+        Some(Wire::ValueBytes(value)) => Operand::Value(value),
+        Some(Wire::Version(version)) => Operand::Version(version),
+        Some(Wire::CreateRevision(revision)) => Operand::CreateRevision(Revision::new(revision)),
+        Some(Wire::ModRevision(revision)) => Operand::ModRevision(Revision::new(revision)),
+        Some(Wire::Lease(lease)) => Operand::Lease(LeaseId::new(lease)),
+        None => return Err(invalid("has no operand: give a value, a version, a revision or a lease")),
+    };
+    Ok(Compare { keys, result, operand })
+}
+
+/// Rejects options on an operation that belong to the whole transaction.
+fn check_no_options(if_mod_revision: Option<u64>, if_lease: Option<u64>, request_id: &str) -> Result<(), Error> {
+    if if_mod_revision.is_some() {
+        return Err(Error::invalid("an operation has a condition: put it into the comparisons of the transaction"));
+    }
+    if if_lease.is_some() || !request_id.is_empty() {
+        return Err(Error::invalid("an operation has an if_lease or a request_id: they belong to the whole transaction"));
+    }
+    Ok(())
+}
+
+fn results(effect: TxnEffect) -> v1::TxnResponse {
+    let results = effect.effects.into_iter().map(|effect| v1::OpResult { result: Some(result(effect)) });
+    v1::TxnResponse { header: None, succeeded: effect.succeeded, results: results.collect() }
+}
+
+fn result(effect: OpEffect) -> v1::op_result::Result {
+    use v1::op_result::Result as Wire;
+    let one = |kv: Option<KeyValue>| kv.as_ref().map(key_value);
+    match effect {
+        OpEffect::Set { prev } => Wire::Set(v1::SetResponse { header: None, prev_kv: one(prev) }),
+        OpEffect::Deleted { existed, prev } => {
+            Wire::Delete(v1::DeleteResponse { header: None, deleted: existed.into(), prev_kv: one(prev) })
+        }
+        OpEffect::RangeDeleted { deleted, prev } => Wire::DeleteRange(kv::range_deleted(deleted, &prev)),
+        OpEffect::Got(found) => Wire::Get(v1::GetResponse { header: None, kv: one(found) }),
+        OpEffect::Listed(page) => Wire::List(kv::page(&page)),
+        OpEffect::Txn(inner) => Wire::Txn(results(inner)),
+    }
+}

@@ -1,0 +1,80 @@
+//! Watches.
+
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use lograft_kv::{Change, KeyRange, Position, VersionedValue};
+use lograft_proto::v1;
+use lograft_service::{Error, WatchBatch, WatchOptions, WatchStart};
+use lograft_types::Revision;
+
+use super::{bound, header, key_range, stored_value};
+use crate::call::Call;
+
+impl Call {
+    pub(crate) async fn watch(
+        self,
+        watch: v1::WatchRequest,
+    ) -> Result<BoxStream<'static, Result<v1::WatchResponse, Error>>, Error> {
+        let prev_kv = watch.prev_kv;
+        Ok(self.watch_batches(watch).await?.map_ok(move |batch| watch_response(&batch, prev_kv)).boxed())
+    }
+
+    /// Starts a watch whose batches the caller converts with [`watch_response`].
+    pub(crate) async fn watch_batches(
+        &self,
+        watch: v1::WatchRequest,
+    ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
+        let start = match (watch.position.as_str(), watch.initial, watch.from_revision) {
+            (_, true, 1..) => {
+                return Err(Error::invalid("a watch is either initial or has a from_revision: give one of them"));
+            }
+            ("", true, 0) => WatchStart::Initial,
+            ("", false, 0) => WatchStart::Now,
+            ("", false, from) => WatchStart::Revision(Revision::new(from)),
+            (position, ..) => WatchStart::Resume(
+                Position::parse(position).ok_or_else(|| Error::invalid("position must be that of an earlier response"))?,
+            ),
+        };
+        if watch.no_set && watch.no_delete {
+            return Err(Error::invalid("with both no_set and no_delete, there is nothing to tell: give one of them"));
+        }
+        let options = WatchOptions {
+            sets: !watch.no_set,
+            deletions: !watch.no_delete,
+            prev_kv: watch.prev_kv,
+            progress: watch.progress,
+            coalesce: !watch.no_net,
+        };
+        let (prefix, first) = ((watch.prefix, watch.prefix_bytes), (watch.start, watch.start_bytes));
+        let range = key_range(prefix, first, (watch.end, watch.end_bytes), self.limits())?;
+        let range = match bound("key", (watch.key, watch.key_bytes), self.limits())? {
+            key if key.is_empty() => range,
+            key if range == KeyRange::default() => KeyRange::only(&key),
+            _ => return Err(Error::invalid("a watch has either a key or a range: give one of them")),
+        };
+        self.service().watch(&self.context, range, start, options).await
+    }
+}
+
+pub(crate) fn watch_response(batch: &WatchBatch, prev_kv: bool) -> v1::WatchResponse {
+    let changes = &batch.changes;
+    v1::WatchResponse {
+        header: header(batch.header),
+        events: changes.changes.iter().map(|change| event(change, prev_kv)).collect(),
+        net: changes.is_difference,
+        complete_revision: changes.position.complete.get(),
+        restart: changes.starts_over,
+        position: if batch.is_resumable { changes.position.to_string() } else { String::new() },
+    }
+}
+
+fn event(change: &Change, prev_kv: bool) -> v1::Event {
+    let prev_kv = change.prev.as_ref().filter(|_| prev_kv).map(|prev| stored_value(&change.key, prev));
+    let (r#type, kv) = match &change.stored {
+        Some(stored) => (v1::event::Type::Set, stored_value(&change.key, stored)),
+        None => {
+            let tombstone = VersionedValue { mod_revision: change.revision, ..VersionedValue::default() };
+            (v1::event::Type::Delete, stored_value(&change.key, &tombstone))
+        }
+    };
+    v1::Event { r#type: r#type.into(), kv: Some(kv), prev_kv }
+}

@@ -1,0 +1,164 @@
+//! The audit trail: changes, backups and denied requests, each with its user.
+//!
+//! `Audit` decides what a request leaves behind, and [`AuditLog`] owns the file.
+
+mod event;
+mod log;
+
+use std::sync::Arc;
+
+use futures_util::TryFutureExt;
+use futures_util::future::Either;
+use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_kv::{Access, Effect, Store};
+use lograft_node::{ClientRequest, ClientResponse, ResponseBody, WriteBlocker};
+use lograft_types::{LeaseId, Reason, Revision};
+
+pub(crate) use event::AuditEvent;
+pub use log::AuditLog;
+
+use crate::node::Node;
+use crate::principal::Denial;
+use crate::{Error, RequestContext, WriteOutcome};
+
+#[derive(Debug)]
+pub(crate) struct Audit {
+    log: Option<Arc<AuditLog>>,
+    node: Arc<Node>,
+    denials: RateLimitedLog,
+}
+
+impl Audit {
+    pub(crate) fn new(log: Option<Arc<AuditLog>>, node: Arc<Node>) -> Self {
+        Self { log, node, denials: RateLimitedLog::default() }
+    }
+
+    pub(crate) const fn is_logged(&self) -> bool {
+        self.log.is_some()
+    }
+
+    /// How many requests were denied.
+    pub(crate) fn denials(&self) -> u64 {
+        self.denials.total()
+    }
+
+    /// How many lines could not be written.
+    pub(crate) fn failures(&self) -> u64 {
+        self.log.as_ref().map_or(0, |log| log.missing())
+    }
+
+    /// Whether changes are rejected because the required log cannot be written.
+    pub(crate) fn write_blocker(&self) -> Option<WriteBlocker> {
+        self.log.as_ref()?.write_blocker()
+    }
+
+    /// Submits a change to the node and records it: afterwards, and also beforehand if the log is required. `describe` gets
+    /// the change's effect, or `None` while that is unknown.
+    pub(crate) fn submit(
+        &self,
+        context: &RequestContext,
+        request: ClientRequest,
+        describe: impl Fn(Option<&Effect>) -> Option<AuditEvent>,
+    ) -> impl Future<Output = Result<ClientResponse, Error>> {
+        let submitted = self.node.request(context, request).err_into::<Error>();
+        let Some(log) = &self.log else { return Either::Left(submitted) };
+        Either::Right(Box::pin(async move {
+            let event = describe(None).map(|event| self.attribute(context, None, event));
+            if let Some(event) = &event {
+                announce(log, context, event)?;
+            }
+            let mut pending = PendingEvent { log, context, event, revision: None };
+            let result = submitted.await;
+            match &result {
+                Ok(response) => {
+                    let (effect, revision) = match &response.body {
+                        ResponseBody::Applied(outcome) => (Some(&outcome.effect), outcome.revision),
+                        _ => (None, response.header.revision),
+                    };
+                    let auth = response.guard.as_deref();
+                    pending.event = describe(effect).map(|event| self.attribute(context, auth, event));
+                    pending.revision = Some(revision);
+                }
+                Err(error) if error.outcome == Some(WriteOutcome::NotApplied) => pending.event = None,
+                Err(_) => {}
+            }
+            result
+        }))
+    }
+
+    /// Records a backup of the state in `response`.
+    pub(crate) fn backup(&self, context: &RequestContext, response: &ClientResponse) -> Result<(), Error> {
+        let Some(log) = &self.log else { return Ok(()) };
+        let event = self.attribute(context, response.guard.as_deref(), AuditEvent::backup());
+        announce(log, context, &event)?;
+        log.record(context.reservation.remote().address, &event, Some(response.header.revision));
+        Ok(())
+    }
+
+    /// Counts and records a denied request, and returns its error. `event`: what the request would have done.
+    pub(crate) fn denied(&self, context: &RequestContext, error: Error, event: Option<AuditEvent>) -> Error {
+        self.denials.tell(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
+        self.record_denial(context, event);
+        error
+    }
+
+    /// Records a denial if `lease` belongs to another user. The client only learns that there is no such lease.
+    pub(crate) fn foreign_lease(
+        &self,
+        context: &RequestContext,
+        store: &Store,
+        lease: LeaseId,
+        event: Option<AuditEvent>,
+    ) {
+        if store.lease(lease).is_some() && !crate::lease::is_visible(context, store, lease) {
+            self.record_denial(context, event);
+        }
+    }
+
+    fn record_denial(&self, context: &RequestContext, event: Option<AuditEvent>) {
+        let Some(log) = &self.log else { return };
+        let event = event.unwrap_or_default().denied(self.user(context, None), context.audit_line.as_deref());
+        log.record_denial(context.reservation.remote().address, event);
+    }
+
+    fn attribute(&self, context: &RequestContext, auth: Option<&Access>, event: AuditEvent) -> AuditEvent {
+        event.by(|| self.user(context, auth))
+    }
+
+    /// The name under which a request is recorded. A certificate names the client even if it is no user, and even beside an
+    /// invalid token.
+    fn user(&self, context: &RequestContext, auth: Option<&Access>) -> Option<String> {
+        let local = self.node.auth();
+        match auth.or(local.as_deref()).map(|access| context.principal.user(access)) {
+            Some(Ok(user)) => Some(user.to_owned()),
+            Some(Err(Denial::Expired(user, _))) => Some(user),
+            Some(Err(_)) | None => {
+                let certificate_name = context.reservation.remote().certificate_name.as_deref();
+                context.admitted_user.as_deref().or(certificate_name).map(str::to_owned)
+            }
+        }
+    }
+}
+
+fn announce(log: &AuditLog, context: &RequestContext, event: &AuditEvent) -> Result<(), Error> {
+    log.announce(context.reservation.remote().address, event).map_err(|blocker| {
+        Error::rejected(Reason::AuditUnavailable, format!("not applied: {blocker}: ask another node meanwhile"))
+    })
+}
+
+/// Records its event when it is dropped. A change is made even if its client disconnects, and is then recorded without a
+/// revision.
+struct PendingEvent<'a> {
+    log: &'a AuditLog,
+    context: &'a RequestContext,
+    event: Option<AuditEvent>,
+    revision: Option<Revision>,
+}
+
+impl Drop for PendingEvent<'_> {
+    fn drop(&mut self) {
+        if let Some(event) = &self.event {
+            self.log.record(self.context.reservation.remote().address, event, self.revision);
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! What one line of the audit log says about a request. It never contains a value or a token.
+
+use lograft_kv::{AccessChange, Command, Effect, KeyRange, Op, Txn};
+use lograft_types::MemberChange;
+use serde::Serialize;
+
+/// The line of a refusal has at most so many characters of the path, and of each key: strangers must not fill the disk.
+const MAX_REFUSED_CHARS: usize = 200;
+
+/// It names at most so many keys, and as many ranges.
+const MAX_REFUSED_KEYS: usize = 4;
+
+/// What a client does.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct AuditEvent {
+    pub(super) user: Option<String>,
+    pub(super) change: &'static str,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) keys: Vec<String>,
+    /// The first key, and the first one after them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) ranges: Vec<(String, Option<String>)>,
+    /// A lease, a role, a user, a member, a certificate or a request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) of: Option<String>,
+    /// So many refusals of this user have no line of their own since the last one.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(super) omitted: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+impl AuditEvent {
+    /// Another member is to lead: this one, or any.
+    pub(crate) fn leader_transfer(name: &str) -> Self {
+        Self { change: "move leader", of: Some(name.to_owned()), ..Self::default() }
+    }
+
+    /// What a request changes about the members.
+    pub(crate) fn member_change(changes: &[MemberChange]) -> Self {
+        let words = changes.iter().filter_map(|change| match change {
+            MemberChange::Add { name, .. } => Some(format!("add {name}")),
+            MemberChange::Promote { member } => Some(format!("promote {member}")),
+            MemberChange::Remove { member } => Some(format!("remove {member}")),
+            MemberChange::Update { member, .. } => Some(format!("update {member}")),
+            // No client asks for it.
+            MemberChange::Pin { .. } => None,
+        });
+        Self { change: "members", of: Some(words.collect::<Vec<_>>().join(", ")), ..Self::default() }
+    }
+
+    /// Nobody's rights are checked any more, because a node was started with `--disable-rights`.
+    pub(crate) fn auth_force_disabled() -> Self {
+        Self { change: "auth disable", of: Some("--disable-rights".to_owned()), ..Self::default() }
+    }
+
+    /// Somebody takes a backup.
+    pub(crate) fn backup() -> Self {
+        Self { change: "backup", ..Self::default() }
+    }
+
+    /// Somebody reads these keys.
+    pub(crate) fn read(range: &KeyRange) -> Self {
+        let mut act = Self::default();
+        if *range == KeyRange::only(&range.start) {
+            act.keys.push(text(&range.start));
+        } else {
+            act.ranges.push((text(&range.start), range.end.as_deref().map(text)));
+        }
+        act
+    }
+
+    /// Turns the event into the denial of the request `line`, with only the beginnings of its first keys.
+    pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
+        (self.user, self.change, self.of) = (user, "refused", line.map(str::to_owned));
+        self.keys.truncate(MAX_REFUSED_KEYS);
+        self.ranges.truncate(MAX_REFUSED_KEYS);
+        let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
+        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.of) {
+            if let Some((end, _)) = text.char_indices().nth(MAX_REFUSED_CHARS) {
+                text.truncate(end);
+            }
+        }
+        self
+    }
+
+    /// The same on behalf of this user, unless it names one.
+    pub(crate) fn by(self, user: impl FnOnce() -> Option<String>) -> Self {
+        Self { user: self.user.or_else(user), ..self }
+    }
+
+    /// What a command has changed; `None`: nothing. `effect`: unknown if `None`, and then it may have changed everything that
+    /// it can.
+    pub(crate) fn write(command: &Command, effect: Option<&Effect>) -> Option<Self> {
+        if let Some(Effect::ConditionFailed { .. } | Effect::Refused(_)) = effect {
+            return None;
+        }
+        let mut change = Self::default();
+        change.change = match command {
+            Command::By(signer, command) => {
+                return Some(Self::write(command, effect)?.by(|| Some(signer.user().to_owned())));
+            }
+            Command::Once(_, command) => return Self::write(command, effect),
+            Command::Set { key, .. } => {
+                change.keys.push(text(key));
+                "set"
+            }
+            Command::Delete { key, .. } => {
+                change.keys.push(text(key));
+                "delete"
+            }
+            Command::Txn(txn) => {
+                let succeeded = match effect {
+                    Some(Effect::Txn(effect)) => Some(effect.succeeded),
+                    _ => None,
+                };
+                change.add(txn, succeeded);
+                if change.keys.is_empty() && change.ranges.is_empty() {
+                    return None;
+                }
+                "txn"
+            }
+            Command::Grant { lease, .. } => {
+                change.of = Some(lease.to_string());
+                "lease grant"
+            }
+            Command::Revoke { lease, .. } => {
+                change.of = Some(lease.to_string());
+                "lease revoke"
+            }
+            Command::Access(access) => {
+                let (word, of) = of_access(access);
+                change.of = of.cloned();
+                word
+            }
+            Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,
+        };
+        Some(change)
+    }
+
+    /// The keys that a transaction has changed, or may have.
+    fn add(&mut self, txn: &Txn, succeeded: Option<bool>) {
+        let success = txn.success.iter().filter(|_| succeeded != Some(false));
+        let failure = txn.failure.iter().filter(|_| succeeded != Some(true));
+        for op in success.chain(failure) {
+            match op {
+                Op::Set { key, .. } | Op::Delete { key, .. } => self.keys.push(text(key)),
+                Op::DeleteRange { range: KeyRange { start, end }, .. } => {
+                    self.ranges.push((text(start), end.as_deref().map(text)));
+                }
+                Op::Get { .. } | Op::List(_) => {}
+                // Which half of it was carried out is not told apart.
+                Op::Txn(txn) => self.add(txn, None),
+            }
+        }
+    }
+}
+
+fn of_access(change: &AccessChange) -> (&'static str, Option<&String>) {
+    match change {
+        AccessChange::Enable => ("auth enable", None),
+        AccessChange::Disable => ("auth disable", None),
+        AccessChange::SetRole { name, .. } => ("role set", Some(name)),
+        AccessChange::RemoveRole { name } => ("role remove", Some(name)),
+        AccessChange::SetUser { name, .. } => ("user set", Some(name)),
+        AccessChange::RemoveUser { name } => ("user remove", Some(name)),
+        AccessChange::AddToken { user, .. } => ("token new", Some(user)),
+        AccessChange::RemoveToken { user, .. } => ("token remove", Some(user)),
+    }
+}

@@ -1,0 +1,175 @@
+//! Managing roles, users and tokens.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lograft_actor::tenants::Tenant;
+use lograft_kv::{
+    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Signer, Store, Token, User,
+};
+use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
+use lograft_types::{Reason, check_name, token};
+
+use crate::audit::AuditEvent;
+use crate::authorizer::{Freshness, Permission};
+use crate::principal::{Denial, Principal, now_s};
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// How long before the last operator token expires the status warns. A week: a token made for a month is quiet at first.
+const EXPIRY_WARNING_S: u64 = 7 * 86_400;
+
+/// The auth state, for an operator.
+#[derive(Clone, Debug)]
+pub struct AuthOverview {
+    /// Roles, users and tokens.
+    pub access: Arc<Access>,
+    /// What each role with a quota uses. Watches are those of this node.
+    pub usage: BTreeMap<String, Resources>,
+}
+
+impl Service {
+    /// All roles, users and tokens.
+    ///
+    /// # Errors
+    /// The principal is no operator, or no leader in time.
+    pub async fn show_auth(&self, context: &RequestContext) -> Result<Reply<AuthOverview>, Error> {
+        let (header, store) = self.view_as_operator(context).await?;
+        context.reserve_response(MAX_ACCESS_BYTES).await?;
+        let usage = self.quota_usage(&store).map(|(role, _, used)| (role.clone(), used)).collect();
+        Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
+    }
+
+    /// Makes one change. A new token is dated by this node. A token to remove may be given by the first 12 digits of its
+    /// SHA-256, and without its user.
+    ///
+    /// # Errors
+    /// The principal is no operator, the change names something that does not exist, or it would lock out the principal or
+    /// all operators.
+    pub async fn change_auth(&self, context: &RequestContext, mut change: AccessChange) -> Result<Header, Error> {
+        self.validate_change(&change)?;
+        let (_, store) = self.view_as_operator(context).await.map_err(Error::not_applied)?;
+        match &mut change {
+            AccessChange::Enable => check_no_lockout(context, store.access())?,
+            AccessChange::AddToken { created_s, .. } => *created_s = now_s(),
+            AccessChange::RemoveToken { user, sha256 } => {
+                (*user, *sha256) = find_token(store.access(), user, sha256)?;
+                if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
+                    let message = "not applied: this request was sent with the token that it removes, and it may be your \
+                                   last one: make a new token, and send this with that one";
+                    return Err(Error::rejected(Reason::WouldLockOut, message));
+                }
+            }
+            AccessChange::Disable
+            | AccessChange::SetRole { .. }
+            | AccessChange::RemoveRole { .. }
+            | AccessChange::SetUser { .. }
+            | AccessChange::RemoveUser { .. } => {}
+        }
+        drop(store);
+        Ok(self.write(context, Command::Access(change)).await?.header)
+    }
+
+    /// Disables auth in the name of any operator, for `--disable-rights`. No front end may offer this. Returns whether it
+    /// was enabled.
+    ///
+    /// # Errors
+    /// Any error of a write. The caller tries again.
+    pub async fn force_disable_auth(&self, context: &RequestContext) -> Result<bool, Error> {
+        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let Some((operator, _)) = store.guard().and_then(|access| access.operators().next()) else {
+            return Ok(false);
+        };
+        let command = Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
+        let describe = |effect: Option<&Effect>| {
+            (!matches!(effect, Some(Effect::Refused(_)))).then(AuditEvent::auth_force_disabled)
+        };
+        match self.0.audit.submit(context, ClientRequest::Write(command), describe).await?.body {
+            ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) => Err((&refusal).into()),
+            _ => Ok(true),
+        }
+    }
+
+    /// Each role with a quota: its name, its quota and what it uses.
+    pub(crate) fn quota_usage<'a>(
+        &'a self,
+        store: &'a Store,
+    ) -> impl Iterator<Item = (&'a String, Resources, Resources)> {
+        let roles = store.access().roles.iter().filter(|(_, role)| !role.quota.is_nothing());
+        roles.map(|(name, role)| {
+            (name, role.quota, Resources { watches: self.role_watches(store.access(), name), ..store.resources_of(name) })
+        })
+    }
+
+    /// How many watches the users of a role have on this node.
+    pub(crate) fn role_watches(&self, access: &Access, role: &str) -> u64 {
+        access.users_of(role).map(|user| self.handle().feed().watches_of(Tenant::user(user)) as u64).sum()
+    }
+
+    async fn view_as_operator(&self, context: &RequestContext) -> Result<(Header, Store), Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        self.0.authorizer.authorize_in(context, store.guard(), Permission::Operate)?;
+        Ok((header, store))
+    }
+
+    fn validate_change(&self, change: &AccessChange) -> Result<(), Error> {
+        let digest = |sha256: &str, min_digits| match sha256.len() >= min_digits && token::begins_digest(sha256) {
+            true => Ok(()),
+            false => Err(Error::invalid(
+                "that is no token: one is known by its SHA-256 in hexadecimal; to remove it, the first 12 digits are enough",
+            )),
+        };
+        match change {
+            AccessChange::SetRole { name, role } => {
+                role.keys.iter().try_for_each(|keys| validate::bound("prefix", &keys.prefix, self.limits()))?;
+                check_name(name).map_err(Error::invalid)
+            }
+            AccessChange::SetUser { name, .. } => check_name(name).map_err(Error::invalid),
+            AccessChange::AddToken { sha256, .. } => digest(sha256, token::DIGEST_CHARS),
+            AccessChange::RemoveToken { sha256, .. } => digest(sha256, token::ID_CHARS),
+            AccessChange::Enable
+            | AccessChange::Disable
+            | AccessChange::RemoveRole { .. }
+            | AccessChange::RemoveUser { .. } => Ok(()),
+        }
+    }
+}
+
+/// Checks that the principal would be an operator once auth is enabled.
+fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<(), Error> {
+    match Permission::Operate.check(context, Some(access)) {
+        Ok(_) => Ok(()),
+        Err(denial @ (Denial::Invalid(_) | Denial::Expired(..))) => Err(Error::from(denial).not_applied()),
+        Err(Denial::NoCredentials | Denial::Unknown(_) | Denial::Forbidden(_) | Denial::LeaseKeys) => {
+            let operators: Vec<_> = access.operators().map(|(name, _)| name.as_str()).collect();
+            let advice = match operators.is_empty() {
+                true => "give a user a role that is operator first".to_owned(),
+                false => format!("send this with a token or a certificate of an operator: {}", operators.join(", ")),
+            };
+            Err(Error::rejected(Reason::WouldLockOut, format!("not applied: you would lock yourself out: {advice}")))
+        }
+    }
+}
+
+/// The user and the SHA-256 of the only token that begins with `digits`. An empty `user` matches all.
+fn find_token(access: &Access, user: &str, digits: &str) -> Result<(String, String), Error> {
+    let users = access.users.iter().filter(|(name, _)| user.is_empty() || *name == user);
+    let tokens = users.flat_map(|(name, user)| user.tokens.keys().map(move |sha256| (name, sha256)));
+    let mut found = tokens.filter(|(_, sha256)| sha256.starts_with(digits));
+    match (found.next(), found.next()) {
+        (Some((user, sha256)), None) => Ok((user.clone(), sha256.clone())),
+        (None, _) => Err((&Refusal::NoToken).into()),
+        (Some(_), Some(_)) => Err(Error::invalid("several tokens begin like this: give more digits")),
+    }
+}
+
+/// A warning if the last operator token is about to expire, after which the auth state could no longer be changed.
+pub(crate) fn expiry_warning(access: &Access) -> Option<String> {
+    // An operator without tokens uses a certificate.
+    let last_s = |(_, user): (_, &User)| user.tokens.values().map(Token::end_s).max().unwrap_or(u64::MAX);
+    let last_s = access.operators().map(last_s).max()?;
+    (last_s < now_s() + EXPIRY_WARNING_S).then(|| {
+        let end = date(last_s);
+        format!("the last token of an operator expires at {end}: make a new one before (`lograft token new`)")
+    })
+}

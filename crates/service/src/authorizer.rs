@@ -1,0 +1,232 @@
+//! Authentication and authorization.
+//!
+//! A read is checked against the state that its response is made from ([`Authorizer::authorize_in`]), and a write against the
+//! state that it is applied to, by the state machine. All other checks only reject requests early, or guard operations that
+//! have no such state. Every denial is counted and audited here.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::OptionFuture;
+use lograft_actor::tenants::Tenant;
+use lograft_kv::{Access, Command, KeyRange, Once, RequestMark, Right, Txn};
+use lograft_node::{ClientRequest, ResponseBody};
+use tokio::time::sleep;
+
+use crate::audit::{Audit, AuditEvent};
+use crate::node::Node;
+use crate::principal::{Denial, Principal, now_s};
+use crate::{Error, Remote, RequestContext, WriteOutcome};
+
+/// How long a write may be in the log before it is applied, in seconds.
+const MAX_IN_FLIGHT_S: u64 = 60;
+
+/// A stream checks its token's expiry at least this often, because the clock may be set.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The pause between two attempts to confirm that a stream has lost its permission.
+const CONFIRM_PAUSE: Duration = Duration::from_secs(1);
+
+/// What a request needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Permission<'a> {
+    /// To be any user.
+    Authenticated,
+    Read(&'a KeyRange),
+    /// Everything that any branch of the transaction may do.
+    Txn(&'a Txn),
+    /// Everything that the command may do, as far as the auth state alone can tell.
+    Write(&'a Command),
+    GrantLeases,
+    Observe,
+    Backup,
+    Operate,
+}
+
+/// Which auth state decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// The local one, for operations that must work without a majority.
+    Local,
+    /// The local one if it allows the request. A denial needs a majority, because the permission may be new.
+    ConfirmDenial,
+    /// One that a majority has confirmed.
+    Confirmed,
+}
+
+/// The result of authentication against the local auth state.
+#[derive(Debug)]
+pub(crate) struct Identity {
+    pub(crate) tenant: Tenant,
+    /// `None` if auth is disabled, or with a denial.
+    pub(crate) user: Option<Arc<str>>,
+    pub(crate) denial: Option<Denial>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Authorizer {
+    node: Arc<Node>,
+    audit: Arc<Audit>,
+}
+
+impl Permission<'_> {
+    /// Returns the user, or `None` if no user is needed. It has no side effects.
+    pub(crate) fn check<'a>(
+        self,
+        context: &'a RequestContext,
+        auth: Option<&'a Arc<Access>>,
+    ) -> Result<Option<&'a str>, Denial> {
+        let Some(access) = auth else { return Ok(None) };
+        if matches!(self, Self::Observe) && context.reservation.remote().is_observer {
+            return Ok(None);
+        }
+        let user = context.principal.user(access)?;
+        let missing = match self {
+            Self::Authenticated => None,
+            Self::Read(range) => access.lacks(user, Right::Read(range.clone())),
+            Self::Txn(txn) => access.lacks_for_txn(user, txn),
+            Self::Write(command) => {
+                access.lacks_for(user, command).or_else(|| access.lacks_any_write(user, command))
+            }
+            Self::GrantLeases => access.lacks(user, Right::Lease),
+            Self::Observe => access.lacks(user, Right::Observe),
+            Self::Backup => access.lacks(user, Right::Backup),
+            Self::Operate => access.lacks(user, Right::Operate),
+        };
+        missing.map_or(Ok(Some(user)), |right| Err(Denial::Forbidden(right)))
+    }
+}
+
+impl Authorizer {
+    pub(crate) const fn new(node: Arc<Node>, audit: Arc<Audit>) -> Self {
+        Self { node, audit }
+    }
+
+    /// Resolves a principal against the local auth state.
+    pub(crate) fn authenticate(&self, principal: &Principal, remote: &Remote) -> Identity {
+        let auth = self.node.auth().filter(|_| !remote.is_observer);
+        let user = auth.as_deref().map(|access| principal.user(access).map(Arc::from)).transpose();
+        let tenant = principal.tenant(auth.as_ref(), remote);
+        match user {
+            Ok(user) => Identity { tenant, user, denial: None },
+            Err(denial) => Identity { tenant, user: None, denial: Some(denial) },
+        }
+    }
+
+    /// Checks a permission against `auth`, the auth state of a response. Returns the user, if auth is enabled.
+    pub(crate) fn authorize_in<'a>(
+        &self,
+        context: &'a RequestContext,
+        auth: Option<&'a Arc<Access>>,
+        permission: Permission<'_>,
+    ) -> Result<Option<&'a str>, Error> {
+        permission.check(context, auth).map_err(|denial| {
+            let event = match &denial {
+                Denial::Forbidden(Right::Read(range)) => Some(AuditEvent::read(range)),
+                _ => None,
+            };
+            self.audit.denied(context, denial.into(), event)
+        })
+    }
+
+    /// Checks a permission against the node's auth state.
+    ///
+    /// # Errors
+    /// A denial, or [`crate::Reason::NoLeader`] if a majority is needed and does not respond.
+    pub(crate) async fn authorize(
+        &self,
+        context: &RequestContext,
+        permission: Permission<'_>,
+        freshness: Freshness,
+    ) -> Result<(), Error> {
+        let auth = match freshness {
+            Freshness::Local => self.node.auth(),
+            Freshness::ConfirmDenial if permission.check(context, self.node.auth().as_ref()).is_ok() => {
+                return Ok(());
+            }
+            Freshness::ConfirmDenial => self.node.confirm().await.map(|()| self.node.auth())?,
+            Freshness::Confirmed => Box::pin(self.node.barrier(context)).await?,
+        };
+        self.authorize_in(context, auth.as_ref(), permission).map(drop)
+    }
+
+    /// Checks a write and marks it with its user, so that a denied write is never replicated.
+    ///
+    /// # Errors
+    /// A denial, whose outcome is unknown if an earlier attempt with the same request id may have been applied.
+    pub(crate) async fn authorize_write(&self, context: &RequestContext, command: Command) -> Result<Command, Error> {
+        let signer = |auth: Option<Arc<Access>>, command: &Command| {
+            let user = Permission::Write(command).check(context, auth.as_ref())?;
+            Ok(user.map(|user| context.principal.signer(user)))
+        };
+        let local = self.node.has_caught_up().then(|| signer(self.node.auth(), &command));
+        let decision = match local {
+            Some(Ok(signer)) => Ok(signer),
+            Some(Err(_)) | None => signer(Box::pin(self.node.barrier(context)).await?, &command),
+        };
+        match decision {
+            Ok(Some(signer)) => Ok(Command::By(signer, Box::new(command))),
+            Ok(None) => Ok(command),
+            Err(denial) => Err(Box::pin(self.deny_write(context, denial, &command)).await),
+        }
+    }
+
+    /// Completes when the principal of a stream has lost a permission, with the error that ends the stream.
+    ///
+    /// A node without a majority cannot be sure of that, and waits until it has one again.
+    pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
+        let mut changes = self.node.handle().feed().rights_changes();
+        loop {
+            let pause = match self.authorize(context, permission, Freshness::ConfirmDenial).await {
+                Ok(()) => self.time_to_expiry(context),
+                Err(error) if error.reason != crate::Reason::NoLeader => return error,
+                Err(error) => match permission.check(context, self.node.auth().as_ref()) {
+                    // The token may have been extended. The client tries another node.
+                    Err(Denial::Expired(..)) => return error,
+                    _ => Some(CONFIRM_PAUSE),
+                },
+            };
+            tokio::select! {
+                biased;
+                _ = changes.changed() => {}
+                Some(()) = OptionFuture::from(pause.map(sleep)) => {}
+            }
+        }
+    }
+
+    fn time_to_expiry(&self, context: &RequestContext) -> Option<Duration> {
+        let Principal::Token(digest) = &context.principal else { return None };
+        let end_s = self.node.auth()?.token(digest)?.1.end_s();
+        Some(Duration::from_secs(end_s.saturating_sub(now_s())).min(EXPIRY_CHECK_INTERVAL))
+    }
+
+    async fn deny_write(&self, context: &RequestContext, denial: Denial, command: &Command) -> Error {
+        let user = match &denial {
+            Denial::Expired(user, _) => Some(user.clone()),
+            Denial::Forbidden(_) | Denial::LeaseKeys => {
+                let current = context.principal.known_user(self.node.auth().as_ref()).map(str::to_owned);
+                current.or_else(|| context.admitted_user.as_deref().map(str::to_owned))
+            }
+            // An unauthenticated client must not learn which requests others have sent.
+            Denial::NoCredentials | Denial::Unknown(_) | Denial::Invalid(_) => None,
+        };
+        // An attempt from just before the expiry may still be on its way through the log.
+        let has_just_expired =
+            matches!(&denial, Denial::Expired(_, token) if now_s() < token.expires_s + MAX_IN_FLIGHT_S);
+        let error = Error::from(denial);
+        let error = match (command, user.and_then(|user| RequestMark::of(&user, command))) {
+            (_, Some(mark)) => {
+                let response = self.node.request(context, ClientRequest::WasDone(mark)).await;
+                match response.map(|response| response.body) {
+                    Ok(ResponseBody::WasDone(false)) if !has_just_expired => error.not_applied(),
+                    _ => error.maybe_applied_before(),
+                }
+            }
+            (Command::Once(Once { issued: Some(_), .. }, _), None) => error.maybe_applied_before(),
+            // Most of these are first attempts, so the message mentions no earlier one.
+            (Command::Once(..), None) => error.with_outcome(WriteOutcome::Unknown),
+            (_, None) => error.not_applied(),
+        };
+        self.audit.denied(context, error, AuditEvent::write(command, None))
+    }
+}

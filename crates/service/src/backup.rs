@@ -1,0 +1,281 @@
+//! Snapshots on request, and backups: a snapshot of this node, streamed as it is on disk.
+//!
+//! The bytes come from the file, so a backup takes no memory that grows with the state. A file that is removed meanwhile can
+//! still be read, but its space is not freed until the backup ends. So a node serves few backups at a time, and aborts one
+//! whose client stalls.
+//!
+//! If no file can be written because the disk is full or failing, the same bytes come from a clone of the store: that is
+//! when a backup is needed most.
+//!
+//! The last bytes are sent only if the file's checksum matches. Otherwise the backup ends with an error, and the node writes
+//! another file. The client must still verify what it has received, as the command line does.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_actor::snapshot_files::Pace;
+use lograft_actor::tasks::{blocking, spawn};
+use lograft_kv::Store;
+use lograft_node::{ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, database_lines};
+use lograft_storage::HostOs;
+use lograft_storage::database::{
+    BackupStamp, DatabaseBytes, DatabaseError, DatabaseHeader, DatabaseStream, SnapshotId,
+};
+use lograft_types::{LogIndex, Reason, Revision};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{debug, warn};
+
+use crate::authorizer::{Freshness, Permission};
+use crate::stream::StreamPermission;
+use crate::{Error, Reply, RequestContext, Service};
+
+/// How many backups a node serves at a time. Each reads the disk that the log is written to.
+pub const MAX_BACKUPS: usize = 2;
+
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Chunks that wait for the client, beside the one that was read last.
+const QUEUED_CHUNKS: usize = 2;
+
+/// How fast a backup reads: about a third of what a modest disk delivers.
+const BYTES_PER_SECOND: u64 = 96 << 20;
+
+/// How often to try to open a snapshot. If a newer one has replaced it, the next attempt takes that.
+const OPEN_ATTEMPTS: usize = 3;
+
+/// What a backup covers and contains.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BackupOptions {
+    /// Cover only what this node has applied, which needs no majority. Otherwise the backup covers every write that was
+    /// acknowledged before the call.
+    pub serializable: bool,
+    /// Append the time and the program's version.
+    pub stamped: bool,
+}
+
+/// A backup that is being streamed.
+pub struct Backup {
+    /// With the revision of the backup.
+    pub header: Header,
+    /// The last log entry that it covers.
+    pub index: LogIndex,
+    /// The size of all chunks together.
+    pub size_bytes: u64,
+    /// Ends with an error unless all bytes were sent.
+    pub chunks: BoxStream<'static, Result<Bytes, Error>>,
+}
+
+impl fmt::Debug for Backup {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Backup").field("index", &self.index).finish_non_exhaustive()
+    }
+}
+
+struct Contents {
+    index: LogIndex,
+    revision: Revision,
+    size_bytes: u64,
+    source: Source,
+}
+
+enum Source {
+    File(SnapshotId, DatabaseBytes<HostOs>),
+    /// The store, encoded as the file that it would make.
+    Memory(DatabaseStream),
+}
+
+impl Source {
+    fn next_chunk(&mut self) -> Result<Vec<u8>, DatabaseError> {
+        match self {
+            Self::File(_, file) => file.next(CHUNK_BYTES),
+            Self::Memory(stream) => {
+                let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+                while bytes.len() < CHUNK_BYTES && stream.next(&mut bytes)?.is_none() {}
+                Ok(bytes)
+            }
+        }
+    }
+}
+
+impl Service {
+    /// Writes a snapshot that covers everything this node has applied. Only the client's deadline limits the wait, and the
+    /// node finishes the file in any case.
+    ///
+    /// # Errors
+    /// The principal may not take backups, or [`Reason::SnapshotFailed`].
+    pub async fn snapshot(&self, context: &RequestContext) -> Result<Reply<SnapshotInfo>, Error> {
+        self.0.authorizer.authorize(context, Permission::Backup, Freshness::ConfirmDenial).await?;
+        let (response, value) = within_client_deadline(context, async { Ok(self.write_snapshot(context).await?) }).await?;
+        self.0.authorizer.authorize_in(context, response.guard.as_ref(), Permission::Backup)?;
+        Ok(Reply { header: response.header, value })
+    }
+
+    /// Starts a backup. Only the client's deadline limits the wait for its snapshot.
+    ///
+    /// # Errors
+    /// The principal may not take backups, too many are running, no leader in time, or [`Reason::SnapshotFailed`].
+    pub async fn backup(&self, context: &RequestContext, options: BackupOptions) -> Result<Backup, Error> {
+        self.0.node.catch_up_for(lograft_node::Consistency::Serializable).await;
+        // The confirmation also makes this node apply everything that was acknowledged before.
+        let freshness = if options.serializable { Freshness::Local } else { Freshness::Confirmed };
+        self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;
+        let Ok(permit) = Arc::clone(&self.0.backups).try_acquire_owned() else {
+            let message = format!("this node serves {MAX_BACKUPS} backups already: ask another node, or try again later");
+            return Err(Error::new(Reason::Overloaded, message));
+        };
+        let (response, contents) = within_client_deadline(context, self.open_snapshot(context)).await?;
+        // The file is not newer than the response.
+        self.0.authorizer.authorize_in(context, response.guard.as_ref(), Permission::Backup)?;
+        self.0.audit.backup(context, &response)?;
+        let taken_at = humantime::format_rfc3339_seconds(today()).to_string();
+        let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
+        let stamp = if options.stamped { stamp.encode() } else { Vec::new() };
+        let (index, size_bytes) = (contents.index, contents.size_bytes + stamp.len() as u64);
+        let header = Header { revision: contents.revision, ..response.header };
+        let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
+        let service = self.clone();
+        spawn(async move {
+            service.send_chunks(contents, stamp, sender).await;
+            drop(permit);
+        });
+        let chunks = receive_chunks(receiver, size_bytes, self.0.timing.backup_stall);
+        Ok(Backup { header, index, size_bytes, chunks: self.while_authorized(context, StreamPermission::Backup, chunks) })
+    }
+
+    async fn write_snapshot(&self, context: &RequestContext) -> Result<(ClientResponse, SnapshotInfo), RequestError> {
+        let response = self.0.node.request(&context.next_step(), ClientRequest::Snapshot).await?;
+        let ResponseBody::Snapshot(info) = response.body else { unreachable!("the response to a Snapshot is a file") };
+        Ok((response, info))
+    }
+
+    async fn open_snapshot(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
+        let mut attempts = 0;
+        loop {
+            attempts += 1;
+            let (response, info) = match self.write_snapshot(context).await {
+                Err(RequestError::SnapshotFailed { reason }) => {
+                    warn!(reason, "a backup comes from memory: no database file can be written");
+                    return self.open_store(context).await;
+                }
+                written => written?,
+            };
+            let files = self.0.files.clone();
+            match blocking(move || files.open_file(info.id)).await {
+                Ok(file) => {
+                    let (index, revision) = (file.header().last.index, file.header().revision);
+                    let (size_bytes, source) = (file.size_bytes(), Source::File(file.id(), file.into_bytes()));
+                    return Ok((response, Contents { index, revision, size_bytes, source }));
+                }
+                Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
+                Err(error) => {
+                    debug!(%error, "cannot open the snapshot for a backup; trying the next one");
+                    // This has no effect if a newer file has replaced it.
+                    if error.is_lasting() {
+                        self.handle().file_damaged(info.id, &error).await?;
+                    }
+                }
+            }
+        }
+    }
+
+    /// The size is known only after encoding, so the store is encoded twice.
+    async fn open_store(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
+        let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
+        let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached) else {
+            return Err(Error::unexpected_response());
+        };
+        let contents = blocking(move || {
+            let (header, store) = *exported;
+            let (mut counted, mut bytes) = (encode(&header, &store), Vec::new());
+            while counted.next(&mut bytes)?.is_none() {
+                bytes.clear();
+            }
+            let source = Source::Memory(encode(&header, &store));
+            Ok(Contents { index: header.last.index, revision: header.revision, size_bytes: counted.bytes(), source })
+        });
+        Ok((response, contents.await.map_err(|error: DatabaseError| failed(&error))?))
+    }
+
+    /// Sends the contents and then the stamp, until the client has taken everything, disconnects or stalls.
+    async fn send_chunks(&self, contents: Contents, stamp: Vec<u8>, chunks: mpsc::Sender<Result<Bytes, Error>>) {
+        let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
+        let Contents { size_bytes, mut source, .. } = contents;
+        while offset < size_bytes {
+            let read;
+            (read, source) = blocking(move || (source.next_chunk(), source)).await;
+            let chunk = match read {
+                Ok(mut data) => {
+                    offset += data.len() as u64;
+                    if offset == size_bytes {
+                        data.extend_from_slice(&stamp);
+                    }
+                    Ok(Bytes::from(data))
+                }
+                Err(error) => {
+                    warn!(%error, "backup aborted: its snapshot cannot be read");
+                    offset = size_bytes;
+                    if let Source::File(id, _) = source
+                        && error.is_lasting()
+                    {
+                        // If the node is stopping, its next start finds the corruption.
+                        let _ = self.handle().file_damaged(id, &error).await;
+                    }
+                    Err(failed(&error))
+                }
+            };
+            let read_bytes = chunk.as_ref().map_or(0, |data| data.len() as u64);
+            match timeout(stall, chunks.send(chunk)).await {
+                Ok(Ok(())) => sleep(pace.pause_after(read_bytes)).await,
+                Ok(Err(_)) => return,
+                Err(_) => return warn!(offset, "{}", aborted(stall)),
+            }
+        }
+    }
+}
+
+/// The chunks from the channel, and an error if it closes before `size_bytes` have come.
+fn receive_chunks(
+    receiver: mpsc::Receiver<Result<Bytes, Error>>,
+    size_bytes: u64,
+    stall: Duration,
+) -> BoxStream<'static, Result<Bytes, Error>> {
+    let chunks = stream::unfold((receiver, size_bytes), move |(mut receiver, left_bytes)| async move {
+        if left_bytes == 0 {
+            return None;
+        }
+        let chunk = receiver.recv().await.unwrap_or_else(|| Err(aborted(stall)));
+        let left_bytes = chunk.as_ref().map_or(0, |data| left_bytes.saturating_sub(data.len() as u64));
+        Some((chunk, (receiver, left_bytes)))
+    });
+    chunks.boxed()
+}
+
+fn encode(header: &DatabaseHeader, store: &Store) -> DatabaseStream {
+    DatabaseStream::new(header.clone(), database_lines(store.lines()))
+}
+
+async fn within_client_deadline<T>(
+    context: &RequestContext,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    let Some(deadline) = context.client_deadline else { return work.await };
+    let waited_ms = deadline.saturating_duration_since(Instant::now()).as_millis();
+    timeout_at(deadline, work).await.unwrap_or_else(|_| {
+        let message = format!(
+            "the database file was not written within {waited_ms} ms: the node goes on with it; ask again with more time"
+        );
+        Err(Error::new(Reason::SnapshotFailed, message))
+    })
+}
+
+fn failed(error: &DatabaseError) -> Error {
+    Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}: ask again, or another node"))
+}
+
+fn aborted(stall: Duration) -> Error {
+    Error::new(Reason::BackupAborted, format!("backup aborted: the client read nothing for {} s", stall.as_secs()))
+}

@@ -1,0 +1,260 @@
+//! Status, health, membership and leadership.
+//!
+//! A node is ready if it serves linearizable reads, and healthy if no [`WriteBlocker`] applies either. A node with a full
+//! disk stays ready, because it must remain reachable for the reads and deletes that it still serves.
+
+use std::fmt::Debug;
+use std::time::{Duration, SystemTime};
+
+use futures_util::future::BoxFuture;
+use lograft_actor::metrics::Stage;
+use lograft_actor::shared_answer::SharedAnswer;
+use lograft_actor::tasks::blocking;
+use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
+use lograft_os::file_system::{self, Usage};
+use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
+use tokio::time::{Instant, timeout_at};
+
+use crate::audit::AuditEvent;
+use crate::authorizer::{Freshness, Permission};
+use crate::{Error, Reply, RequestContext, Service, auth, quote};
+
+/// What the service needs from the server around it.
+pub trait Environment: Debug + Send + Sync {
+    /// The client port, then the peer port.
+    fn ports(&self) -> Vec<PortStatus>;
+
+    /// Settings and files that are unsafe, or will soon stop working.
+    fn warnings(&self) -> Vec<String>;
+
+    /// Asks another member why it would reject forwarded writes. `own` identifies this node. Fails if the member does not
+    /// respond at its peer URLs.
+    fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>>;
+}
+
+/// The TLS state of a port.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PortStatus {
+    /// `clients` or `peers`.
+    pub audience: &'static str,
+    /// Whether every address of the port requires TLS.
+    pub is_tls: bool,
+    /// When its certificate expires, in seconds since 1970; 0 without TLS.
+    pub certificate_expires_s: u64,
+    /// When its CA certificate expires, in seconds since 1970; 0 without a CA file.
+    pub ca_expires_s: u64,
+}
+
+/// What a node knows about itself and its cluster.
+#[derive(Clone, Debug)]
+pub struct NodeStatus {
+    /// The state of Raft, the log and the store.
+    pub node: Status,
+    /// The program's version.
+    pub version: &'static str,
+    /// See [`Environment::ports`].
+    pub ports: Vec<PortStatus>,
+    /// What an operator should fix.
+    pub warnings: Vec<String>,
+    /// The recent p99 of each stage of a write.
+    pub latencies: Vec<(Stage, Duration)>,
+    /// The node's wall clock.
+    pub clock: SystemTime,
+    /// What fills the disk, if it is full.
+    pub disk_usage: Option<Usage>,
+}
+
+/// A committed configuration.
+#[derive(Clone, Debug)]
+pub struct Members {
+    /// The members.
+    pub membership: Membership,
+    /// What this node knows about them beyond that; `None` if it has just stopped.
+    pub status: Option<Status>,
+}
+
+/// Why the leader rejected writes when a health check last asked it.
+pub(crate) type LeaderBlockers = SharedAnswer<Vec<String>>;
+
+impl Service {
+    /// The node's status. It needs no majority.
+    ///
+    /// # Errors
+    /// The principal is no observer, or the node has stopped.
+    pub async fn status(&self, context: &RequestContext) -> Result<NodeStatus, Error> {
+        self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
+        self.status_for_peer().await
+    }
+
+    /// The node's status, for a peer that its own port has authenticated.
+    ///
+    /// # Errors
+    /// The node has stopped.
+    pub async fn status_for_peer(&self) -> Result<NodeStatus, Error> {
+        let node = self.status_with_blockers().await?;
+        let files = self.0.files.clone();
+        let disk_usage = if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
+        let mut warnings = self.0.environment.warnings();
+        warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
+        let latencies = Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
+        let (version, ports) = (self.version(), self.0.environment.ports());
+        Ok(NodeStatus { node, version, ports, warnings, latencies, clock: today(), disk_usage })
+    }
+
+    /// Checks that the node serves linearizable reads and accepts every kind of request. It needs no authentication.
+    ///
+    /// # Errors
+    /// Why it does not.
+    pub async fn ready(&self, context: &RequestContext) -> Result<(), Error> {
+        if self.handle().is_leaving() {
+            return Err(RequestError::ShuttingDown.into());
+        }
+        self.0.node.request(context, ClientRequest::Barrier).await?;
+        if self.handle().status().await?.configuration_index == LogIndex::ZERO {
+            let message = "the cluster is new, and takes only plain writes for a moment: try again";
+            return Err(Error::new(Reason::Bootstrapping, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the node is ready, and that neither it nor its leader rejects writes. It needs no authentication.
+    ///
+    /// # Errors
+    /// [`Reason::Unhealthy`], with all causes.
+    pub async fn health(&self, context: &RequestContext) -> Result<ClusterId, Error> {
+        let ready = self.ready(context).await;
+        let status = self.status_with_blockers().await?;
+        let mut causes: Vec<_> = status.write_blockers.iter().map(ToString::to_string).collect();
+        match ready {
+            Err(error) => causes.push(error.to_string()),
+            // The leader has just confirmed a read, so a late status alone is no failure.
+            Ok(()) => causes.extend(timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default()),
+        }
+        if causes.is_empty() { Ok(status.header.cluster) } else { Err(Error::new(Reason::Unhealthy, causes.join("; "))) }
+    }
+
+    /// The members as of the last committed change, or as this node knows them if `serializable`.
+    ///
+    /// # Errors
+    /// The principal is no observer, or no leader in time.
+    pub async fn members(&self, context: &RequestContext, serializable: bool) -> Result<Reply<Members>, Error> {
+        let auth = match serializable {
+            true => self.0.node.auth(),
+            false => match self.0.node.request(context, ClientRequest::Barrier).await {
+                Err(RequestError::ReadTimedOut { waited_ms }) => {
+                    let message = format!(
+                        "no leader confirmed the members within {waited_ms} ms, and without a majority they cannot change: \
+                         `lograft doctor` says who is missing, and `lograft member list --serializable` what this node knows"
+                    );
+                    return Err(Error::new(Reason::NoLeader, message));
+                }
+                response => response?.guard,
+            },
+        };
+        self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Observe)?;
+        let response = self.0.node.request(context, ClientRequest::Members).await?;
+        self.members_reply(response.header, response.body).await
+    }
+
+    /// Makes all of these changes at once. Their names and URLs must be well-formed.
+    ///
+    /// # Errors
+    /// The principal is no operator, the leader rejects the change, or any error of a write.
+    pub async fn change_members(
+        &self,
+        context: &RequestContext,
+        changes: Vec<MemberChange>,
+    ) -> Result<Reply<Members>, Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
+        if let [MemberChange::Update { member, peer_urls }] = &changes[..] {
+            self.check_scheme(member, peer_urls).await?;
+        }
+        let request = ClientRequest::ChangeMembers(changes.clone());
+        let response = self.0.audit.submit(context, request, |_| Some(AuditEvent::member_change(&changes))).await?;
+        self.members_reply(response.header, response.body).await
+    }
+
+    /// Transfers leadership to the member with this name or id, or to the most up-to-date one if `to` is empty. Returns the
+    /// new leader's id and name.
+    ///
+    /// # Errors
+    /// The principal is no operator, there is no such member, or the transfer failed.
+    pub async fn transfer_leadership(
+        &self,
+        context: &RequestContext,
+        to: &str,
+    ) -> Result<Reply<(NodeId, String)>, Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
+        let members = self.handle().status().await?.members;
+        let successor = find_member(&members, to).map(|member| member.id);
+        if successor.is_none() && !to.is_empty() {
+            let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+            let message = format!("no member has the name or id {}: there are {}", quote(to), names.join(", "));
+            return Err(Error::new(Reason::MemberNotFound, message));
+        }
+        let request = ClientRequest::HandOver { to: successor };
+        let response = self.0.audit.submit(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
+        let ResponseBody::HandedOver { leader, term } = response.body else { return Err(Error::unexpected_response()) };
+        // This node may not have learned of the new term yet.
+        let header = Header { term: response.header.term.max(term), ..response.header };
+        let name = members.into_iter().find(|member| member.id == leader).map(|member| member.name);
+        Ok(Reply { header, value: (leader, name.unwrap_or_default()) })
+    }
+
+    async fn members_reply(&self, header: Header, body: ResponseBody) -> Result<Reply<Members>, Error> {
+        let ResponseBody::Members(membership) = body else { return Err(Error::unexpected_response()) };
+        Ok(Reply { header, value: Members { membership, status: self.handle().status().await.ok() } })
+    }
+
+    /// Rejects an update that switches a running member to or from TLS: it would be unreachable until its restart.
+    async fn check_scheme(&self, name_or_id: &str, peer_urls: &[String]) -> Result<(), Error> {
+        let status = self.handle().status().await?;
+        let Some(member) = find_member(&status.members, name_or_id) else { return Ok(()) };
+        let is_tls = |url: &String| url.starts_with("https://");
+        let keeps_scheme = member.peer_urls.iter().any(|known| peer_urls.iter().any(|url| is_tls(url) == is_tls(known)));
+        let others = status.members.iter().filter(|other| other.id != member.id);
+        // The leader rejects a downgrade itself while another member uses TLS.
+        let is_downgrade = !peer_urls.iter().any(is_tls) && others.flat_map(|other| &other.peer_urls).any(is_tls);
+        if keeps_scheme || is_downgrade || member.peer_urls.is_empty() {
+            return Ok(());
+        }
+        let responds = async |member| self.0.environment.probe(status.header, member).await.is_ok();
+        let moved = MemberStatus { peer_urls: peer_urls.to_vec(), ..member.clone() };
+        if member.id != status.header.node && (!responds(member.clone()).await || responds(moved).await) {
+            return Ok(());
+        }
+        let (name, urls) = (&member.name, peer_urls.join(","));
+        let first = match peer_urls.first().is_some_and(is_tls) {
+            true => "give all members --peer-cert-file, --peer-key-file and --peer-trusted-ca-file; then ",
+            false => "",
+        };
+        let message = format!(
+            "not applied: {name} runs, and is not reached at {urls} before it has started again: {first}start it with {urls} \
+             in --listen-peer-urls, and it tells the others"
+        );
+        Err(Error::rejected(Reason::MemberChangeRejected, message))
+    }
+
+    /// The node's status, including the write blockers that arise outside the node.
+    async fn status_with_blockers(&self) -> Result<Status, Error> {
+        let mut status = self.handle().status().await?;
+        status.write_blockers.extend(self.handle().is_leaving().then_some(WriteBlocker::ShuttingDown));
+        status.write_blockers.extend(self.0.audit.write_blocker());
+        Ok(status)
+    }
+
+    /// On a follower: why the leader rejects forwarded writes. Concurrent checks share one request to the leader.
+    async fn leader_blockers(&self, status: &Status) -> Vec<String> {
+        let leader = status.leader.filter(|leader| *leader != status.header.node);
+        let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else { return Vec::new() };
+        let probe = self.0.environment.probe(status.header, leader.clone());
+        let blockers = async move {
+            probe.await.unwrap_or_default().iter().map(|blocker| format!("at the leader, {blocker}")).collect()
+        };
+        self.0.leader_blockers.since(Instant::now(), blockers).await
+    }
+}
+
+fn find_member<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Option<&'a MemberStatus> {
+    members.iter().find(|member| member.name == name_or_id || member.id.to_string() == name_or_id)
+}

@@ -1,0 +1,268 @@
+//! The error of a request: a stable [`Reason`], the outcome of a write, and a message for people.
+
+use std::fmt::Write as _;
+
+use lograft_kv::{MAX_ACCESS_BYTES, MAX_LEASE_KEYS, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Refusal};
+use lograft_node::RequestError;
+use lograft_types::{ClusterId, LeaseId, Reason, Revision};
+
+/// The most bytes of input that one message quotes.
+const MAX_QUOTED_BYTES: usize = 200;
+
+/// Longer messages are truncated, so that every error fits into the reservation of its request.
+const MAX_MESSAGE_BYTES: usize = 1024;
+
+/// What is known about a write that failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteOutcome {
+    /// It was not applied, and never will be.
+    NotApplied,
+    /// It may have been applied, or may still be.
+    Unknown,
+}
+
+impl WriteOutcome {
+    /// The name on the wire.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NotApplied => "not-applied",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// Data that accompanies some reasons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Detail {
+    /// With [`Reason::ConditionFailed`]: the key's mod_revision, or 0 if it does not exist.
+    ModRevision(Revision),
+    /// With [`Reason::WrongCluster`]: the cluster of this node.
+    Cluster(ClusterId),
+}
+
+/// The error of a request. See the [module](self).
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// What programs match on.
+    pub reason: Reason,
+    /// `None` if the request is known to be a read.
+    pub outcome: Option<WriteOutcome>,
+    /// See [`Detail`].
+    pub detail: Option<Detail>,
+    message: String,
+}
+
+impl Error {
+    /// An error without an outcome. Input in `message` must have passed [`quote`].
+    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+        let mut message = message.into();
+        if message.len() > MAX_MESSAGE_BYTES {
+            message = format!("{}…", &message[..message.floor_char_boundary(MAX_MESSAGE_BYTES)]);
+        }
+        Self { reason, outcome: None, detail: None, message }
+    }
+
+    /// The request is rejected before it has had any effect.
+    pub fn rejected(reason: Reason, message: impl Into<String>) -> Self {
+        Self::new(reason, message).with_outcome(WriteOutcome::NotApplied)
+    }
+
+    /// The request is malformed; sending it again cannot succeed.
+    pub fn invalid(message: impl Into<String>) -> Self {
+        Self::rejected(Reason::InvalidRequest, message)
+    }
+
+    /// The condition of a write does not hold. `expected` and `actual` describe both in the client's terms.
+    pub fn condition_failed(expected: &str, actual: &str, found: Revision) -> Self {
+        let message = format!("not applied: the condition does not hold: {expected}, but {actual}");
+        Self::rejected(Reason::ConditionFailed, message).with_detail(Detail::ModRevision(found))
+    }
+
+    /// The message for people.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Sets the outcome and leaves the message alone.
+    #[must_use]
+    pub fn with_outcome(self, outcome: WriteOutcome) -> Self {
+        Self { outcome: Some(outcome), ..self }
+    }
+
+    /// Sets the detail.
+    #[must_use]
+    pub fn with_detail(self, detail: Detail) -> Self {
+        Self { detail: Some(detail), ..self }
+    }
+
+    /// Marks the failure of a step that precedes a write, which was therefore never submitted.
+    #[must_use]
+    pub fn not_applied(self) -> Self {
+        if self.outcome == Some(WriteOutcome::NotApplied) {
+            return self;
+        }
+        let message = format!("not applied: {}", self.message);
+        Self { message, outcome: Some(WriteOutcome::NotApplied), ..self }
+    }
+
+    /// Marks the denial of a write whose earlier attempt may have been applied.
+    pub(crate) fn maybe_applied_before(self) -> Self {
+        let message = format!("outcome unknown: the request may have been applied before: {}", self.message);
+        Self { message, outcome: Some(WriteOutcome::Unknown), ..self }
+    }
+
+    /// The limit that `what` names is reached.
+    pub(crate) fn overloaded(what: &'static str, limit: usize) -> Self {
+        RequestError::Overloaded { what, limit }.into()
+    }
+
+    pub(crate) fn lease_expired(lease: LeaseId) -> Self {
+        let message = format!("there is no lease {lease}: it has ended, or was never granted");
+        Self::new(Reason::LeaseExpired, message)
+    }
+
+    pub(crate) fn over_quota(reason: Reason, role: &str, what: &str, quota: u64) -> Self {
+        let message = format!(
+            "the role {role} has a quota of {quota} {what}, and this would be more: give some up, or ask an operator for a \
+             larger quota"
+        );
+        Self::new(reason, message)
+    }
+
+    /// A bug: the node's response does not fit the request. A write may have been applied.
+    pub(crate) fn unexpected_response() -> Self {
+        Self::new(Reason::Internal, "outcome unknown: the node's response does not match the request")
+            .with_outcome(WriteOutcome::Unknown)
+    }
+}
+
+/// Input as an error message shows it: in quotes, escaped, and cut off after 200 bytes.
+pub fn quote(input: impl AsRef<[u8]>) -> String {
+    quote_at_most(input.as_ref(), MAX_QUOTED_BYTES)
+}
+
+/// Like [`quote`], for a message that shows two inputs.
+pub(crate) fn quote_half(input: &[u8]) -> String {
+    quote_at_most(input, MAX_QUOTED_BYTES / 2)
+}
+
+fn quote_at_most(input: &[u8], max_bytes: usize) -> String {
+    let mut quoted = String::from('"');
+    let mut is_cut = input.len() > max_bytes;
+    for char in String::from_utf8_lossy(&input[..input.len().min(max_bytes)]).chars() {
+        let length = quoted.len();
+        let _ = if char == '\'' { quoted.write_char(char) } else { write!(quoted, "{}", char.escape_debug()) };
+        if quoted.len() > 1 + max_bytes {
+            quoted.truncate(length);
+            is_cut = true;
+            break;
+        }
+    }
+    quoted + if is_cut { "…\"" } else { "\"" }
+}
+
+impl From<RequestError> for Error {
+    fn from(error: RequestError) -> Self {
+        use WriteOutcome::{NotApplied, Unknown};
+        let (reason, outcome) = match &error {
+            RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => {
+                (Reason::Overloaded, Some(NotApplied))
+            }
+            RequestError::DiskFull { .. } => (Reason::DiskFull, Some(NotApplied)),
+            RequestError::NoLeader { .. } => (Reason::NoLeader, Some(NotApplied)),
+            RequestError::NotLeader { .. } | RequestError::Replaced | RequestError::Refused(_) => {
+                (Reason::LeaderChanged, Some(NotApplied))
+            }
+            RequestError::NotUnderstood { .. } => (Reason::UpgradeRequired, Some(NotApplied)),
+            RequestError::ShuttingDown => (Reason::ShuttingDown, Some(NotApplied)),
+            RequestError::NotHandedOver(_) => (Reason::TransferFailed, Some(NotApplied)),
+            RequestError::NotChanged(_) => (Reason::MemberChangeRejected, Some(NotApplied)),
+            RequestError::UnknownOutcome { .. } => (Reason::OutcomeUnknown, Some(Unknown)),
+            // Only reads fail like this.
+            RequestError::ReadTimedOut { .. } => (Reason::NoLeader, None),
+            RequestError::ReadBehind { .. } | RequestError::NothingApplied => (Reason::NodeLagging, None),
+            RequestError::SnapshotFailed { .. } => (Reason::SnapshotFailed, None),
+        };
+        Self { outcome, ..Self::new(reason, error.to_string()) }
+    }
+}
+
+impl From<&Refusal> for Error {
+    /// The state machine has refused a command.
+    fn from(refusal: &Refusal) -> Self {
+        let error = match refusal {
+            Refusal::TooLarge => Self::new(
+                Reason::TxnTooLarge,
+                format!(
+                    "the transaction would compare, delete or search more than {MAX_TOUCHED_KEYS} keys, or return more than \
+                     {MAX_RETURNED_BYTES} bytes: take a part of the keys at a time. To delete them all, send DeleteRange \
+                     with a limit of {MAX_TOUCHED_KEYS} until there are no more"
+                ),
+            ),
+            Refusal::NoLease(lease) => Self::lease_expired(*lease),
+            Refusal::LeaseExists(lease) => Self::new(
+                Reason::LeaseExists,
+                format!("there is a lease {lease} already: choose another id, or none"),
+            ),
+            Refusal::LeaseFull(lease) => Self::new(
+                Reason::LeaseFull,
+                format!("lease {lease} has {MAX_LEASE_KEYS} keys, and takes no more: grant another one"),
+            ),
+            Refusal::NoKey(key) => Self::new(
+                Reason::KeyNotFound,
+                format!("key {} not found: keep_value and keep_lease need an existing key", quote(key)),
+            ),
+            Refusal::Nobody => crate::principal::Denial::NoCredentials.into(),
+            Refusal::Forbidden => Self::new(Reason::PermissionDenied, "the user lacks a permission"),
+            Refusal::NoRole(name) => Self::new(Reason::RoleNotFound, format!("there is no role {}", quote(name))),
+            Refusal::NoUser(name) => Self::new(Reason::UserNotFound, format!("there is no user {}", quote(name))),
+            Refusal::NoToken => Self::new(Reason::TokenNotFound, "there is no such token"),
+            Refusal::OtherToken => {
+                Self::new(Reason::TokenExists, "the token is another user's: make a new one for each")
+            }
+            Refusal::NoOperator => Self::new(
+                Reason::WouldLockOut,
+                "with auth enabled, at least one user must have an operator role",
+            ),
+            Refusal::OverQuota { role, what, most } => Self::over_quota(Reason::QuotaExceeded, role, what, *most),
+            Refusal::AccessFull => Self::new(
+                Reason::AuthStateFull,
+                format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),
+            ),
+            Refusal::OtherRequest => Self::new(
+                Reason::RequestIdReused,
+                "another request had this request_id: use a new one for each request, and the same one only to send the \
+                 same request again",
+            ),
+            Refusal::TooOld { forgotten } => {
+                let message = format!(
+                    "outcome unknown: the request is too old to know whether it was applied, or its response was too long \
+                     to be remembered: the cluster has forgotten the requests up to revision {forgotten}"
+                );
+                return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
+            }
+        };
+        error.not_applied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quoted_input_is_escaped_and_short() {
+        assert_eq!(quote("it's \"a\"\n"), r#""it's \"a\"\n""#);
+        assert_eq!(quote("x".repeat(200)), format!("\"{}\"", "x".repeat(200)));
+        for long in [vec![b'x'; 201], vec![0x7f; 100], vec![0xff; 1 << 20], "é".repeat(150).into_bytes()] {
+            let quoted = quote(long);
+            assert!(quoted.ends_with("…\"") && quoted.len() <= MAX_QUOTED_BYTES + 5, "{quoted}");
+        }
+    }
+
+    #[test]
+    fn a_long_message_is_truncated() {
+        assert!(Error::invalid("é".repeat(1 << 20)).message().len() <= MAX_MESSAGE_BYTES + 3);
+    }
+}

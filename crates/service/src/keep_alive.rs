@@ -1,0 +1,170 @@
+//! Renewing leases, one at a time or on a stream.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
+use lograft_actor::tasks::spawn;
+use lograft_actor::tenants::Share;
+use lograft_node::{Consistency, Header};
+use lograft_types::{LeaseId, Reason};
+use tokio::sync::oneshot;
+
+use crate::admission::{REQUEST_OVERHEAD_BYTES, Work};
+use crate::authorizer::{Freshness, Permission};
+use crate::lease::reserve_scan;
+use crate::offload::{KEY_BYTES, offload};
+use crate::principal::Denial;
+use crate::stream::StreamPermission;
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// How many keep-alives of one stream may be in flight, so that a holder of thousands of leases does not wait for a round
+/// trip between the nodes for each.
+const MAX_IN_FLIGHT: usize = 64;
+
+/// The result of a keep-alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptAlive {
+    /// The lease.
+    pub lease: LeaseId,
+    /// Its time to live, counted from when the client sent the request; 0 if it has expired or does not exist.
+    pub ttl_ms: u64,
+}
+
+type KeepAliveResult = Result<Reply<KeptAlive>, Error>;
+
+impl Service {
+    /// Renews a lease.
+    ///
+    /// # Errors
+    /// A missing permission, or no leader in time. An expired lease is no error: see [`KeptAlive::ttl_ms`].
+    pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
+        validate::lease(lease)?;
+        let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
+        let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
+            Some(header) => Reply { header, value: None },
+            None => self.lease_time(context, lease, true).await?,
+        };
+        Ok(Reply { header, value: KeptAlive { lease, ttl_ms: value.map_or(0, |time| time.left_ms) } })
+    }
+
+    /// Renews each lease that `leases` yields, and responds in the same order. The stream ends with its first error.
+    ///
+    /// # Errors
+    /// No authentication, or no leader in time on a node that has just started.
+    pub async fn keep_alive_stream(
+        &self,
+        context: &RequestContext,
+        leases: BoxStream<'static, Result<LeaseId, Error>>,
+    ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
+        // A stream may stay silent forever, so only users get one.
+        let freshness = if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
+        self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await?;
+        let stream = KeepAliveStream {
+            service: self.clone(),
+            context: context.clone(),
+            stopping: Box::pin(self.handle().feed().closed()),
+            leases: Some(leases),
+            in_flight: FuturesOrdered::new(),
+        };
+        Ok(self.while_authorized(context, StreamPermission::Authenticated, stream.boxed()))
+    }
+
+    /// Checks that the principal may renew a lease. If the lease does not exist for them, returns the header of that state.
+    async fn authorize_keep_alive(&self, context: &RequestContext, lease: LeaseId) -> Result<Option<Header>, Error> {
+        let node = &self.0.node;
+        if !node.has_caught_up() {
+            node.barrier(context).await?;
+        }
+        if node.auth().is_none() {
+            return Ok(None);
+        }
+        // The leader does not check who renews a lease, so a lagging node must not decide by its own state.
+        let is_current = node.confirm().await.is_ok();
+        let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
+        let (header, store) = node.view(context, consistency).await?;
+        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?;
+        let Some(user) = user.map(str::to_owned) else { return Ok(None) };
+        if store.lease_for(Some(&user), lease).is_none() {
+            self.0.audit.foreign_lease(context, &store, lease, None);
+            return Ok(Some(header));
+        }
+        let cost_bytes = KEY_BYTES * store.count_attached(lease);
+        let _work = reserve_scan(context, cost_bytes).await?;
+        match offload(context, cost_bytes, move || store.may_keep_alive(&user, lease)).await {
+            true => Ok(None),
+            false => Err(self.0.audit.denied(context, Denial::LeaseKeys.into(), None)),
+        }
+    }
+}
+
+struct KeepAliveStream {
+    service: Service,
+    context: RequestContext,
+    stopping: BoxFuture<'static, ()>,
+    /// `None` once no further requests are accepted.
+    leases: Option<BoxStream<'static, Result<LeaseId, Error>>>,
+    in_flight: FuturesOrdered<BoxFuture<'static, KeepAliveResult>>,
+}
+
+impl KeepAliveStream {
+    /// Starts the requests that have arrived. The stream's reservation covers one, and each further one reserves its own.
+    fn start_requests(&mut self, context: &mut Context<'_>) {
+        while let Some(leases) = &mut self.leases
+            && self.in_flight.len() < MAX_IN_FLIGHT
+        {
+            let reserve = || self.context.reservation.reserve_message(REQUEST_OVERHEAD_BYTES);
+            let Ok(memory) = (!self.in_flight.is_empty()).then(reserve).transpose() else { return };
+            match leases.poll_next_unpin(context) {
+                Poll::Pending => return,
+                Poll::Ready(None) => self.leases = None,
+                Poll::Ready(Some(lease)) => self.start(lease, memory),
+            }
+        }
+    }
+
+    fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<Share>) {
+        let (service, context) = (self.service.clone(), self.context.next_step());
+        let (mut sender, result) = oneshot::channel();
+        // The stream is polled only while its client reads, but a keep-alive must release its permits in any case.
+        spawn(async move {
+            tokio::select! {
+                result = async { service.keep_alive(&context, lease?).await } => drop(sender.send(result)),
+                () = sender.closed() => {}
+            }
+        });
+        self.in_flight.push_back(Box::pin(async move {
+            let _memory = memory;
+            result.await.unwrap_or_else(|_| Err(shutting_down()))
+        }));
+    }
+}
+
+fn shutting_down() -> Error {
+    Error::new(Reason::ShuttingDown, "the node is shutting down: continue at another node")
+}
+
+impl Stream for KeepAliveStream {
+    type Item = KeepAliveResult;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.leases.is_none() && self.in_flight.is_empty() {
+            return Poll::Ready(None);
+        }
+        let result = if self.stopping.as_mut().poll(context).is_ready() {
+            Some(Err(shutting_down()))
+        } else {
+            self.start_requests(context);
+            ready!(self.in_flight.poll_next_unpin(context))
+        };
+        match result {
+            None if self.leases.is_some() => Poll::Pending,
+            Some(Err(error)) => {
+                (self.leases, self.in_flight) = (None, FuturesOrdered::new());
+                Poll::Ready(Some(Err(error)))
+            }
+            result => Poll::Ready(result),
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! Reads and writes of keys.
+
+use bytes::Bytes;
+use lograft_kv::{
+    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Once, Op,
+    OpEffect, Operand, Ordering, Page, Selection, Txn, TxnEffect, VersionedValue,
+};
+use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_types::{LeaseId, Reason, Revision};
+
+use crate::admission::Work;
+use crate::authorizer::{Freshness, Permission};
+use crate::offload::{scan_cost_bytes, search};
+use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
+
+/// The conditions and the request id of a Set or a Delete.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WriteOptions {
+    /// Apply it only if the key has this mod_revision; 0 means that the key does not exist.
+    pub if_mod_revision: Option<Revision>,
+    /// Apply it only if this lease is alive.
+    pub if_lease: Option<LeaseId>,
+    /// Apply it at most once, however often it is sent.
+    pub request_id: Option<Once>,
+    /// Return the previous value, which needs the permission to read it.
+    pub prev_kv: bool,
+}
+
+/// A request to delete a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeleteRange {
+    /// The keys.
+    pub range: KeyRange,
+    /// Delete at most this many keys, and no more than fit into the response; 0 means all.
+    pub limit: u32,
+    /// See [`WriteOptions::prev_kv`].
+    pub prev_kv: bool,
+    /// See [`WriteOptions::if_lease`].
+    pub if_lease: Option<LeaseId>,
+    /// See [`WriteOptions::request_id`].
+    pub request_id: Option<Once>,
+}
+
+/// The result of a deletion.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RangeDeleted {
+    /// How many keys were deleted.
+    pub deleted: u64,
+    /// What they held, if that was requested.
+    pub prev: Vec<KeyValue>,
+    /// The limit has left keys in the range.
+    pub more: bool,
+}
+
+impl Service {
+    /// Reads one key.
+    ///
+    /// # Errors
+    /// An invalid key, a missing permission, or no leader in time.
+    pub async fn get(
+        &self,
+        context: &RequestContext,
+        key: Bytes,
+        consistency: Consistency,
+    ) -> Result<Reply<Option<KeyValue>>, Error> {
+        validate::key(&key, self.limits())?;
+        self.0.node.catch_up_for(consistency).await;
+        let response = self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
+        if let auth @ Some(_) = response.guard.as_ref() {
+            self.0.authorizer.authorize_in(context, auth, Permission::Read(&KeyRange::only(&key)))?;
+        }
+        context.reserve_response(response.body.size_bytes()).await?;
+        let ResponseBody::Got(value) = response.body else { return Err(Error::unexpected_response()) };
+        Ok(Reply { header: response.header, value })
+    }
+
+    /// Lists one page of keys. A limit of 0 means the server's limit.
+    ///
+    /// # Errors
+    /// An invalid selection, a missing permission, or no leader in time.
+    pub async fn list(
+        &self,
+        context: &RequestContext,
+        mut selection: Selection,
+        consistency: Consistency,
+    ) -> Result<Reply<Page>, Error> {
+        validate::selection(&mut selection, self.limits().max_list_bytes, self.limits())?;
+        self.0.node.catch_up_for(consistency).await;
+        let permission = Permission::Read(&selection.range);
+        match self.0.authorizer.authorize(context, permission, Freshness::ConfirmDenial).await {
+            // Without a majority, the state of the response decides.
+            Err(error) if error.reason != Reason::NoLeader => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        // A search would hold up the actor.
+        let request = match selection.is_search() {
+            true => ClientRequest::View { consistency },
+            false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
+        };
+        let response = self.0.node.request(context, request).await?;
+        self.0.authorizer.authorize_in(context, response.guard.as_ref(), permission)?;
+        let page = match response.body {
+            ResponseBody::Listed(page) => page,
+            ResponseBody::Viewed(store) => {
+                let cost_bytes =
+                    if selection.is_plain_count() { 0 } else { scan_cost_bytes(&store, &selection.range) };
+                search(context, cost_bytes, move || store.page(&selection)).await?
+            }
+            _ => return Err(Error::unexpected_response()),
+        };
+        context.reserve_response(page.size_bytes()).await?;
+        Ok(Reply { header: response.header, value: page })
+    }
+
+    /// Stores a value, or keeps the present one if `value` is `None`. The write is durable on a majority when this returns.
+    ///
+    /// # Errors
+    /// An invalid key or value, a condition that does not hold, or any error of a write.
+    pub async fn set(
+        &self,
+        context: &RequestContext,
+        key: Bytes,
+        value: Option<Bytes>,
+        lease: Attachment,
+        options: WriteOptions,
+    ) -> Result<Reply<Option<KeyValue>>, Error> {
+        let expected = options.if_mod_revision;
+        let command = self.single_key_command(Op::Set { key, value, lease, prev_kv: options.prev_kv }, options)?;
+        let Reply { header, value } = self.write(context, command).await?;
+        match single_key_effect(value, expected)? {
+            OpEffect::Set { prev } => Ok(Reply { header, value: prev }),
+            _ => Err(Error::unexpected_response()),
+        }
+    }
+
+    /// Deletes a key.
+    ///
+    /// # Errors
+    /// An invalid key, a condition that does not hold, or any error of a write.
+    pub async fn delete(
+        &self,
+        context: &RequestContext,
+        key: Bytes,
+        options: WriteOptions,
+    ) -> Result<Reply<RangeDeleted>, Error> {
+        let expected = options.if_mod_revision;
+        let command = self.single_key_command(Op::Delete { key, prev_kv: options.prev_kv }, options)?;
+        let Reply { header, value } = self.write(context, command).await?;
+        let OpEffect::Deleted { existed, prev } = single_key_effect(value, expected)? else {
+            return Err(Error::unexpected_response());
+        };
+        let value = RangeDeleted { deleted: existed.into(), prev: prev.into_iter().collect(), more: false };
+        Ok(Reply { header, value })
+    }
+
+    /// Deletes a range at one revision.
+    ///
+    /// # Errors
+    /// An invalid range, too many keys, or any error of a write.
+    pub async fn delete_range(
+        &self,
+        context: &RequestContext,
+        request: DeleteRange,
+    ) -> Result<Reply<RangeDeleted>, Error> {
+        let DeleteRange { range, limit, prev_kv, if_lease, request_id } = request;
+        let command = |range| {
+            let mut txn = Txn { if_lease, success: vec![Op::DeleteRange { range, prev_kv }], ..Txn::default() };
+            validate::txn(&mut txn, self.limits())?;
+            with_request_id(Command::Txn(txn), request_id.clone())
+        };
+        let whole = command(range.clone())?;
+        let end = match limit {
+            0 => None,
+            limit => self.end_of_first_keys(context, &whole, &range, limit, prev_kv).await?,
+        };
+        let more = end.is_some();
+        let command = if more { command(KeyRange { end, ..range })? } else { whole };
+        let Reply { header, value } = self.write(context, command).await.map_err(|error| {
+            if limit == 0 || error.reason != Reason::RequestIdReused {
+                return error;
+            }
+            // The first attempt found other keys at the start of the range.
+            let message = "outcome unknown: a request with this request_id has deleted the first keys of the range, or had \
+                           others in mind: send a new one for the rest";
+            Error::new(Reason::PartiallyApplied, message).with_outcome(WriteOutcome::Unknown)
+        })?;
+        match txn_effect(value)?.effects.pop() {
+            Some(OpEffect::RangeDeleted { deleted, prev }) => {
+                Ok(Reply { header, value: RangeDeleted { deleted, prev, more } })
+            }
+            _ => Err(Error::unexpected_response()),
+        }
+    }
+
+    /// Executes a transaction atomically. One without writes takes no log entry, and is read with `consistency`.
+    ///
+    /// # Errors
+    /// An invalid transaction, a missing permission in any branch, or any error of a write.
+    pub async fn txn(
+        &self,
+        context: &RequestContext,
+        mut txn: Txn,
+        request_id: Option<Once>,
+        consistency: Consistency,
+    ) -> Result<Reply<TxnEffect>, Error> {
+        validate::txn(&mut txn, self.limits())?;
+        if txn.is_write() {
+            let Reply { header, value } = self.write(context, with_request_id(Command::Txn(txn), request_id)?).await?;
+            return Ok(Reply { header, value: txn_effect(value)? });
+        }
+        request_id.as_ref().map_or(Ok(()), validate::request_id)?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (header, store) = self.0.node.view(context, consistency).await?;
+        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Txn(&txn))?.map(str::to_owned);
+        if let Some(lease) = txn.if_lease {
+            self.0.audit.foreign_lease(context, &store, lease, None);
+        }
+        let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
+        let effect = search(context, cost_bytes, move || store.read(user.as_deref(), &txn)).await?;
+        context.reserve_response(effect.size_bytes()).await?;
+        Ok(Reply { header, value: txn_effect(effect)? })
+    }
+
+    /// The command for a Set or a Delete: a plain one if possible, or else a transaction with this one operation.
+    fn single_key_command(&self, mut operation: Op, options: WriteOptions) -> Result<Command, Error> {
+        validate::operation(&mut operation, 0, self.limits())?;
+        let WriteOptions { if_mod_revision, if_lease, request_id, prev_kv } = options;
+        if_lease.map_or(Ok(()), validate::lease)?;
+        // Only a transaction returns the previous value. A plain command neither remembers nor forwards it.
+        let is_plain = if_lease.is_none() && !prev_kv;
+        let command = match operation {
+            Op::Set { key, value: Some(value), lease: Attachment::None, .. } if is_plain => {
+                Command::Set { key, value, if_mod_revision }
+            }
+            Op::Delete { key, .. } if is_plain => Command::Delete { key, if_mod_revision },
+            Op::Set { ref key, .. } | Op::Delete { ref key, .. } => {
+                let compare = if_mod_revision.map(|revision| Compare {
+                    keys: CompareTarget::Key(key.clone()),
+                    result: Ordering::Equal,
+                    operand: Operand::ModRevision(revision),
+                });
+                // If the comparison fails, this finds the key's mod_revision.
+                let (range, max_bytes) = (KeyRange::only(key), self.limits().max_key_bytes);
+                let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
+                let (success, failure) = (vec![operation], vec![Op::List(found)]);
+                Command::Txn(Txn { if_lease, compare: compare.into_iter().collect(), success, failure })
+            }
+            Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => unreachable!("not a single key"),
+        };
+        with_request_id(command, request_id)
+    }
+
+    /// The key after the first `limit` keys of a range, or after as many as fit into a response. `None`: there is none.
+    async fn end_of_first_keys(
+        &self,
+        context: &RequestContext,
+        whole: &Command,
+        range: &KeyRange,
+        limit: u32,
+        returns_values: bool,
+    ) -> Result<Option<Bytes>, Error> {
+        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
+        // Authorized with the whole range: a denial must not reveal which keys exist.
+        self.0.authorizer.authorize_write(context, whole.clone()).await?;
+        let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
+        let (cost_bytes, range) = (scan_cost_bytes(&store, range), range.clone());
+        search(context, cost_bytes, move || {
+            let mut size_bytes = 0;
+            let is_beyond = |(position, (key, stored)): &(usize, (&[u8], &VersionedValue))| {
+                size_bytes += if returns_values { key.len() + stored.value.len() } else { 0 };
+                *position >= limit as usize || *position > 0 && size_bytes > MAX_RETURNED_BYTES
+            };
+            store.range(&range).enumerate().find(is_beyond).map(|(_, (key, _))| Bytes::copy_from_slice(key))
+        })
+        .await
+    }
+}
+
+fn with_request_id(command: Command, request_id: Option<Once>) -> Result<Command, Error> {
+    let Some(once) = request_id else { return Ok(command) };
+    validate::request_id(&once)?;
+    Ok(Command::Once(once, Box::new(command)))
+}
+
+fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {
+    match effect {
+        Effect::Txn(effect) => Ok(effect),
+        Effect::Refused(refusal) => Err((&refusal).into()),
+        _ => Err(Error::unexpected_response()),
+    }
+}
+
+/// The effect of a Set or a Delete, whether or not it was sent as a transaction. `expected`: its condition.
+fn single_key_effect(effect: Effect, expected: Option<Revision>) -> Result<OpEffect, Error> {
+    let found = match effect {
+        Effect::Set { .. } => return Ok(OpEffect::Set { prev: None }),
+        Effect::Deleted { prev } => return Ok(OpEffect::Deleted { existed: prev.is_some(), prev: None }),
+        Effect::ConditionFailed { found } => found,
+        Effect::Txn(TxnEffect { succeeded, mut effects }) => match (succeeded, effects.pop()) {
+            (true, Some(effect)) => return Ok(effect),
+            (false, Some(OpEffect::Listed(page))) => {
+                page.items.first().map_or(Revision::new(0), |found| found.stored.mod_revision)
+            }
+            _ => return Err(Error::unexpected_response()),
+        },
+        Effect::Refused(_) | Effect::Granted { .. } | Effect::Revoked { .. } | Effect::Noted => {
+            return Err(Error::unexpected_response());
+        }
+    };
+    let expected = match expected.map_or(0, Revision::get) {
+        0 => "if_mod_revision is 0 (no such key)".to_owned(),
+        expected => format!("if_mod_revision is {expected}"),
+    };
+    let actual = match found.get() {
+        0 => "there is no such key (0)".to_owned(),
+        found => format!("the key's mod_revision is {found}"),
+    };
+    Err(Error::condition_failed(&expected, &actual, found))
+}

@@ -1,0 +1,231 @@
+//! Granting, revoking and inspecting leases. With auth enabled, a user sees only their own leases and those without an owner.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use lograft_actor::tenants::{Pool, Share, is_fair};
+use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, VersionedValue, owner_id};
+use lograft_node::{ClientRequest, Consistency, LeaseTime, ResponseBody};
+use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES};
+
+use crate::admission::Work;
+use crate::authorizer::Permission;
+use crate::offload::{KEY_BYTES, is_large, offload};
+use crate::principal::{Denial, now_s};
+use crate::{Error, Reply, RequestContext, Service, validate};
+
+/// The most leases, or attached keys, in one response.
+const MAX_LISTED: usize = 1000;
+
+/// The most bytes of one entry in a list of leases: its name, its owner and three numbers.
+const LEASE_INFO_BYTES: usize = MAX_LEASE_NAME_BYTES + 128;
+
+/// One page of a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listed<T> {
+    /// In order.
+    pub items: Vec<T>,
+    /// Further items follow.
+    pub more: bool,
+}
+
+/// An entry in a list of leases.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseInfo {
+    /// Its id.
+    pub id: LeaseId,
+    /// Its full time to live.
+    pub ttl_ms: u64,
+    /// The user who granted it; `None` if auth was disabled then, or the user was removed.
+    pub owner: Option<String>,
+    /// Its name and the time of its grant.
+    pub label: Option<Label>,
+}
+
+/// A lease as the leader sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseStatus {
+    /// Its full and its remaining time.
+    pub time: LeaseTime,
+    /// The attached keys without their values, if they were requested.
+    pub keys: Listed<KeyValue>,
+}
+
+impl Service {
+    /// Grants a lease with this id, or with a random one. Returns the id.
+    ///
+    /// # Errors
+    /// An invalid time to live or name, an id that is in use, or any error of a write.
+    pub async fn grant(
+        &self,
+        context: &RequestContext,
+        id: Option<LeaseId>,
+        ttl_ms: u64,
+        name: String,
+    ) -> Result<Reply<LeaseId>, Error> {
+        let max_ttl_ms = self.limits().max_lease_ttl_ms;
+        if ttl_ms == 0 || ttl_ms > max_ttl_ms {
+            let message = format!("ttl_ms is {ttl_ms}, but must be 1 to {max_ttl_ms} (--max-lease-ttl)");
+            return Err(Error::invalid(message));
+        }
+        if name.len() > MAX_LEASE_NAME_BYTES {
+            let message = format!("name is {} bytes, the limit is {MAX_LEASE_NAME_BYTES}", name.len());
+            return Err(Error::invalid(message));
+        }
+        // Positive as a signed number, for clients that have no unsigned ones.
+        let lease = id.unwrap_or_else(|| LeaseId::new(rand::random_range(1..=i64::MAX as u64)));
+        validate::lease(lease)?;
+        self.check_lease_count(context, lease).await?;
+        let command = Command::Grant { lease, ttl_ms, label: Some(Label { name, since_s: now_s() }) };
+        Ok(Reply { header: self.write(context, command).await?.header, value: lease })
+    }
+
+    /// Revokes a lease and deletes its keys. Returns their number.
+    ///
+    /// # Errors
+    /// [`crate::Reason::LeaseExpired`], or any error of a write.
+    pub async fn revoke(&self, context: &RequestContext, lease: LeaseId) -> Result<Reply<u64>, Error> {
+        validate::lease(lease)?;
+        // A user who may not grant leases may still own one. But their failed attempts must not fill the log.
+        let may_not_grant = |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
+        let local = self.0.node.auth();
+        if may_not_grant(local.as_ref()) {
+            let (_, store) = self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
+            if context.principal.known_user(store.guard()).is_some() && !is_visible(context, &store, lease) {
+                self.0.audit.foreign_lease(context, &store, lease, None);
+                return Err(Error::lease_expired(lease).not_applied());
+            }
+            if may_not_grant(store.guard()) && store.count_attached(lease) > 0 {
+                return Err(self.0.audit.denied(context, Denial::LeaseKeys.into(), None).not_applied());
+            }
+        }
+        match self.write(context, Command::Revoke { lease, granted: None }).await? {
+            Reply { header, value: Effect::Revoked { deleted, .. } } => Ok(Reply { header, value: deleted }),
+            _ => Err(Error::unexpected_response()),
+        }
+    }
+
+    /// The remaining time of a lease and, if `keys_after` is given, one page of the attached keys after that one.
+    ///
+    /// # Errors
+    /// [`crate::Reason::LeaseExpired`], a missing permission, or no leader in time.
+    pub async fn time_to_live(
+        &self,
+        context: &RequestContext,
+        lease: LeaseId,
+        keys_after: Option<Bytes>,
+    ) -> Result<Reply<LeaseStatus>, Error> {
+        validate::lease(lease)?;
+        let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
+        // This state is at least as new as the leader's response.
+        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?.map(str::to_owned);
+        self.0.audit.foreign_lease(context, &store, lease, None);
+        let time = time.filter(|_| is_visible(context, &store, lease)).ok_or_else(|| Error::lease_expired(lease))?;
+        let mut keys = Listed { items: Vec::new(), more: false };
+        if let Some(after) = keys_after {
+            let (cost_bytes, max_bytes) = (KEY_BYTES * store.count_attached(lease), self.limits().max_list_bytes);
+            let _work = reserve_scan(context, cost_bytes).await?;
+            let page = store.attached_keys_after(lease, &after).take(MAX_LISTED);
+            let page_bytes = page.map(|key| KEY_BYTES + key.len()).sum::<usize>();
+            context.reserve_response(page_bytes.min(max_bytes)).await?;
+            let list = move || {
+                let is_allowed = user.is_none_or(|user| store.knows_keys_of(&user, lease));
+                is_allowed.then(|| attached_keys(&store, lease, &after, max_bytes))
+            };
+            let denied = || self.0.audit.denied(context, Denial::LeaseKeys.into(), None);
+            keys = offload(context, cost_bytes, list).await.ok_or_else(denied)?;
+        }
+        Ok(Reply { header, value: LeaseStatus { time, keys } })
+    }
+
+    /// One page of the leases after `start_after`, by id. Operators see all of them. A limit of 0 means 1,000.
+    ///
+    /// # Errors
+    /// A limit above 1,000, no authentication, or no leader in time.
+    pub async fn leases(
+        &self,
+        context: &RequestContext,
+        start_after: LeaseId,
+        limit: usize,
+    ) -> Result<Reply<Listed<LeaseInfo>>, Error> {
+        let limit = match limit {
+            0 => MAX_LISTED,
+            1..=MAX_LISTED => limit,
+            _ => return Err(Error::invalid(format!("limit is {limit} leases, the limit is {MAX_LISTED}"))),
+        };
+        let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
+        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?.map(str::to_owned);
+        // The leases of other users are skipped one by one.
+        let cost_bytes = KEY_BYTES * store.lease_count();
+        let _work = reserve_scan(context, cost_bytes).await?;
+        context.reserve_response(LEASE_INFO_BYTES * limit.min(store.lease_count())).await?;
+        let value = offload(context, cost_bytes, move || list(&store, user.as_deref(), start_after, limit)).await;
+        Ok(Reply { header, value })
+    }
+
+    /// Asks the leader for the time of a lease, and renews it first if `keeps_alive`. `None`: there is no such lease.
+    pub(crate) async fn lease_time(
+        &self,
+        context: &RequestContext,
+        lease: LeaseId,
+        keeps_alive: bool,
+    ) -> Result<Reply<Option<LeaseTime>>, Error> {
+        let response = self.0.node.request(context, ClientRequest::Lease { lease, keeps_alive }).await?;
+        let ResponseBody::Lease(value) = response.body else { return Err(Error::unexpected_response()) };
+        Ok(Reply { header: response.header, value })
+    }
+
+    /// Checks that the user leaves enough leases for others. Grants that are in flight do not count.
+    async fn check_lease_count(&self, context: &RequestContext, lease: LeaseId) -> Result<(), Error> {
+        let view = ClientRequest::View { consistency: Consistency::Serializable };
+        // This node may have no state at the moment, although the leader has one.
+        let response = self.0.node.request(context, view).await.map(|response| response.body);
+        let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
+        let (limit, all) = (self.limits().max_leases, store.lease_count());
+        let own = context.principal.known_user(store.guard()).map_or(all, |user| store.lease_count_of(user));
+        // A repeated grant must learn that its lease exists.
+        if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
+            return Ok(());
+        }
+        Err(Error::overloaded("the number of leases of a user", limit))
+    }
+}
+
+/// Whether the lease exists for the context's principal.
+pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
+    Permission::Authenticated.check(context, store.guard()).is_ok_and(|user| store.lease_for(user, lease).is_some())
+}
+
+/// Reserves work for a scan, unless it is short.
+pub(crate) async fn reserve_scan(context: &RequestContext, cost_bytes: usize) -> Result<Option<Share>, Error> {
+    if !is_large(cost_bytes) {
+        return Ok(None);
+    }
+    context.reservation.reserve_work(Work::Read, context.deadline).await.map(Some)
+}
+
+fn list(store: &Store, user: Option<&str>, after: LeaseId, limit: usize) -> Listed<LeaseInfo> {
+    let owners: BTreeMap<_, _> = store.access().users.keys().map(|name| (owner_id(name), name)).collect();
+    let info = |(id, lease): (LeaseId, &Lease)| LeaseInfo {
+        id,
+        ttl_ms: lease.ttl_ms,
+        owner: owners.get(&lease.owner).map(ToString::to_string),
+        label: lease.label.as_ref().map(|label| Label::clone(label)),
+    };
+    let mut rest = store.leases_for(user, after);
+    Listed { items: rest.by_ref().take(limit).map(info).collect(), more: rest.next().is_some() }
+}
+
+fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) -> Listed<KeyValue> {
+    let (mut items, mut bytes) = (Vec::new(), 0);
+    for key in store.attached_keys_after(lease, after) {
+        bytes += key.len();
+        if items.len() == MAX_LISTED || bytes > max_bytes {
+            return Listed { items, more: true };
+        }
+        let stored = store.get(key).expect("an attached key exists");
+        items.push(VersionedValue { value: Bytes::new(), ..stored.clone() }.of(&Bytes::copy_from_slice(key)));
+    }
+    Listed { items, more: false }
+}

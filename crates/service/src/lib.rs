@@ -1,0 +1,161 @@
+//! The service layer: what every front end shares, in domain types. It knows no wire format.
+//!
+//! Every request takes the same steps:
+//!
+//! | Step | Who |
+//! |---|---|
+//! | authenticate, reserve | [`Service::admit`], which returns the [`RequestContext`] |
+//! | read and decode | the front end, which reports the bytes to [`Service::receive`] |
+//! | authorize, execute | a method of [`Service`]; it also validates the request and reserves memory for the response |
+//! | respond | the front end; the listener holds the [`Reservation`] until the last byte is written |
+//!
+//! Three parts with private state serve all methods: [`admission`] bounds memory and concurrency, `authorizer` decides what
+//! a principal may do, and [`audit`] records it.
+//!
+//! A failed write returns an [`Error`] whose [`WriteOutcome`] says whether it was certainly not applied.
+
+#![forbid(unsafe_code)]
+
+pub mod admission;
+pub mod audit;
+mod auth;
+mod authorizer;
+mod backup;
+mod cluster;
+mod context;
+mod error;
+mod keep_alive;
+mod kv;
+mod lease;
+mod metrics;
+mod node;
+mod offload;
+mod principal;
+mod stream;
+pub mod validate;
+mod watch;
+mod write;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft_actor::NodeHandle;
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_node::{Header, Limits};
+pub use lograft_types::Reason;
+use tokio::sync::Semaphore;
+
+pub use admission::{Admission, Connection, Reservation, ResponsePermit};
+pub use auth::AuthOverview;
+pub use backup::{Backup, BackupOptions, MAX_BACKUPS};
+pub use cluster::{Environment, Members, NodeStatus, PortStatus};
+pub use context::{MethodPolicy, RequestContext, RequestHead};
+pub use error::{Detail, Error, WriteOutcome, quote};
+pub use keep_alive::KeptAlive;
+pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
+pub use lease::{LeaseInfo, LeaseStatus, Listed};
+pub use offload::offload;
+pub use principal::Remote;
+pub use watch::{WatchBatch, WatchOptions, WatchStart};
+
+use audit::{Audit, AuditLog};
+use authorizer::Authorizer;
+use node::Node;
+
+/// The operations of one node. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Service(Arc<Parts>);
+
+#[derive(Debug)]
+struct Parts {
+    node: Arc<Node>,
+    authorizer: Authorizer,
+    audit: Arc<Audit>,
+    files: SnapshotFiles,
+    environment: Box<dyn Environment>,
+    backups: Arc<Semaphore>,
+    leader_blockers: cluster::LeaderBlockers,
+    quota_gauges: metrics::QuotaGauges,
+    version: &'static str,
+    timing: Timing,
+}
+
+/// What a [`Service`] is built from.
+#[derive(Debug)]
+pub struct ServiceConfig {
+    /// The node's actor.
+    pub handle: NodeHandle,
+    /// The node's snapshots, for backups.
+    pub files: SnapshotFiles,
+    /// `None`: nothing is recorded.
+    pub audit_log: Option<Arc<AuditLog>>,
+    /// The ports and the peers.
+    pub environment: Box<dyn Environment>,
+    /// The program's version.
+    pub version: &'static str,
+    /// Intervals that only tests shorten.
+    pub timing: Timing,
+}
+
+/// Intervals of the streaming operations.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// A backup is aborted if its client reads nothing for this long. Default: 30 s.
+    pub backup_stall: Duration,
+    /// How often an idle watch reports progress, if the client asked for it. Default: 10 s.
+    pub watch_progress: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self { backup_stall: Duration::from_secs(30), watch_progress: Duration::from_secs(10) }
+    }
+}
+
+/// A result, with the node and the revision that it comes from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply<T> {
+    /// For a write that changed something, its revision; otherwise that of the state that was read.
+    pub header: Header,
+    /// The result.
+    pub value: T,
+}
+
+impl Service {
+    /// Creates the service and registers its metrics with those of the node.
+    pub fn new(config: ServiceConfig) -> Self {
+        let ServiceConfig { handle, files, audit_log, environment, version, timing } = config;
+        let quota_gauges = metrics::QuotaGauges::new(handle.metrics());
+        let node = Arc::new(Node::new(handle));
+        let audit = Arc::new(Audit::new(audit_log, Arc::clone(&node)));
+        let service = Self(Arc::new(Parts {
+            authorizer: Authorizer::new(Arc::clone(&node), Arc::clone(&audit)),
+            node,
+            audit,
+            files,
+            environment,
+            backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
+            leader_blockers: cluster::LeaderBlockers::default(),
+            quota_gauges,
+            version,
+            timing,
+        }));
+        service.register_metrics();
+        service
+    }
+
+    /// The node's actor.
+    pub fn handle(&self) -> &NodeHandle {
+        self.0.node.handle()
+    }
+
+    /// The limits of requests.
+    pub fn limits(&self) -> &Limits {
+        self.handle().limits()
+    }
+
+    /// The program's version.
+    pub fn version(&self) -> &'static str {
+        self.0.version
+    }
+}

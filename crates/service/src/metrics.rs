@@ -1,0 +1,90 @@
+//! The metrics that the service adds to those of the node.
+
+use std::sync::Arc;
+
+use lograft_actor::metrics::Metrics;
+use lograft_node::Consistency;
+use lograft_os::process;
+use prometheus::GaugeVec;
+
+use crate::authorizer::{Freshness, Permission};
+use crate::{Error, Parts, PortStatus, RequestContext, Service};
+
+/// The quotas of at most this many roles are exported.
+const MAX_ROLES: usize = 100;
+
+/// About twice the size of the exported text.
+const TEXT_BYTES: usize = 128 << 10;
+
+#[derive(Debug)]
+pub(crate) struct QuotaGauges {
+    used: GaugeVec,
+    quota: GaugeVec,
+}
+
+impl QuotaGauges {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        let labels = ["role", "resource"];
+        Self {
+            used: metrics.table("lograft_role_used", "What a role uses of a resource that it has a quota for.", &labels),
+            quota: metrics.table("lograft_role_quota", "The quotas of the roles.", &labels),
+        }
+    }
+}
+
+impl Service {
+    /// All metrics, in the text format of Prometheus.
+    ///
+    /// # Errors
+    /// The principal is no observer, too many responses are unread, or the node has stopped.
+    pub async fn metrics(&self, context: &RequestContext) -> Result<String, Error> {
+        self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
+        context.reserve_response(TEXT_BYTES).await?;
+        let status = self.handle().status().await?;
+        let has_quotas = self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_nothing()));
+        let view = if has_quotas { self.0.node.view(context, Consistency::Serializable).await.ok() } else { None };
+        let gauges = &self.0.quota_gauges;
+        gauges.used.reset();
+        gauges.quota.reset();
+        for (role, quota, used) in view.iter().flat_map(|(_, store)| self.quota_usage(store)).take(MAX_ROLES) {
+            for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
+                if quota > 0 {
+                    gauges.used.with_label_values(&[role.as_str(), resource]).set(used as f64);
+                    gauges.quota.with_label_values(&[role.as_str(), resource]).set(quota as f64);
+                }
+            }
+        }
+        Ok(self.handle().metrics().text(&status))
+    }
+
+    pub(crate) fn register_metrics(&self) {
+        let metrics = self.handle().metrics();
+        let gauge = |name: &str, help: &str, read: Box<dyn Fn(&Parts) -> u64 + Send + Sync>| {
+            // Weak, because the service owns the metrics.
+            let parts = Arc::downgrade(&self.0);
+            metrics.read(name, help, move || parts.upgrade().map_or(0, |parts| read(&parts)) as f64);
+        };
+        let watches = Box::new(|parts: &Parts| parts.node.handle().feed().watches() as u64);
+        gauge("lograft_watches", "Open watches.", watches);
+        let denials = Box::new(|parts: &Parts| parts.audit.denials());
+        gauge("lograft_denials", "Requests denied by authentication or authorization.", denials);
+        let failures = Box::new(|parts: &Parts| parts.audit.failures());
+        gauge("lograft_audit_failures", "Lines that could not be written to the audit log.", failures);
+        metrics.read("process_resident_memory_bytes", "Resident memory.", || process::resident_bytes() as f64);
+        metrics.read("process_open_fds", "Open file descriptors.", || process::open_descriptors() as f64);
+        metrics.read("process_max_fds", "The limit of open file descriptors.", || process::descriptor_limit() as f64);
+        let info = metrics.table("lograft_info", "The version of the program.", &["version"]);
+        info.with_label_values(&[self.version()]).set(1.0);
+        for (index, audience) in ["clients", "peers"].into_iter().enumerate() {
+            let port_gauge = |name: &str, help, read: fn(&PortStatus) -> u64| {
+                let read = move |parts: &Parts| parts.environment.ports().get(index).map_or(0, read);
+                gauge(&format!("lograft_{audience}_{name}"), help, Box::new(read));
+            };
+            port_gauge("tls", "Whether every address of the port requires TLS.", |port| port.is_tls.into());
+            let help = "When the port's certificate expires, since 1970; 0 without TLS.";
+            port_gauge("certificate_expires_seconds", help, |port| port.certificate_expires_s);
+            let help = "When the port's CA certificate expires, since 1970; 0 without a CA file.";
+            port_gauge("ca_expires_seconds", help, |port| port.ca_expires_s);
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The service's access to the actor, and what it knows about how current the node's state is.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use lograft_actor::shared_answer::SharedAnswer;
+use lograft_actor::{NodeHandle, RequestOptions};
+use lograft_kv::{Access, Store};
+use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
+use tokio::time::{Instant, sleep};
+
+use crate::{Error, RequestContext};
+
+/// How long a majority has to confirm that this node is current.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long after the first serializable read a restarted node stops waiting for a majority. 3 s: longer than an election.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The pause between two attempts to catch up.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(crate) struct Node {
+    handle: NodeHandle,
+    confirmation: SharedAnswer<bool>,
+    /// Since its start, the node has once applied everything that was committed, so it knows whether auth is enabled.
+    has_caught_up: AtomicBool,
+    catch_up_deadline: OnceLock<Instant>,
+}
+
+impl Node {
+    pub(crate) fn new(handle: NodeHandle) -> Self {
+        Self {
+            handle,
+            confirmation: SharedAnswer::default(),
+            has_caught_up: AtomicBool::new(false),
+            catch_up_deadline: OnceLock::new(),
+        }
+    }
+
+    pub(crate) const fn handle(&self) -> &NodeHandle {
+        &self.handle
+    }
+
+    /// The auth state that this node has applied; `None` if auth is disabled there. It may be stale.
+    pub(crate) fn auth(&self) -> Option<Arc<Access>> {
+        self.handle.feed().guard()
+    }
+
+    pub(crate) fn has_caught_up(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    /// Submits a request within the context's deadline and its connection's concurrency limit.
+    #[expect(clippy::manual_async_fn, reason = "an `async fn` would hold the request twice")]
+    pub(crate) fn request(
+        &self,
+        context: &RequestContext,
+        request: ClientRequest,
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        async move {
+            let _slot = context.reservation.execution_slot(context.deadline).await?;
+            // Rounded up, so that an error names the timeout that was configured.
+            let timeout = context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
+            let (tenant, trace) = (context.reservation.tenant(), context.trace.clone());
+            self.handle.request(request, RequestOptions { tenant, timeout: Some(timeout), trace }).await
+        }
+    }
+
+    /// Waits until this node has applied everything that was committed before the call. Returns the auth state after that.
+    pub(crate) async fn barrier(&self, context: &RequestContext) -> Result<Option<Arc<Access>>, Error> {
+        let response = self.request(context, ClientRequest::Barrier).await.map_err(|error| match error {
+            RequestError::ReadTimedOut { waited_ms } => RequestError::NoLeader { waited_ms },
+            error => error,
+        })?;
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        Ok(response.guard)
+    }
+
+    /// Like [`Self::barrier`], but with a short timeout, and shared among concurrent callers so that it costs none of them.
+    pub(crate) async fn confirm(&self) -> Result<(), Error> {
+        let handle = self.handle.clone();
+        let options = RequestOptions { timeout: Some(CONFIRM_TIMEOUT), ..RequestOptions::default() };
+        let barrier = async move { handle.request(ClientRequest::Barrier, options).await.is_ok() };
+        if !Box::pin(self.confirmation.since(Instant::now(), barrier)).await {
+            return Err(RequestError::NoLeader { waited_ms: CONFIRM_TIMEOUT.as_secs() * 1000 }.into());
+        }
+        self.has_caught_up.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Before a serializable read on a restarted node: auth may have been enabled while it was down. Without a majority the
+    /// wait soon ends, because serializable reads are meant for that situation.
+    pub(crate) async fn catch_up_for(&self, consistency: Consistency) {
+        if consistency == Consistency::Linearizable || self.has_caught_up() {
+            return;
+        }
+        let deadline = *self.catch_up_deadline.get_or_init(|| Instant::now() + CATCH_UP_TIMEOUT);
+        Box::pin(async move {
+            while Instant::now() < deadline && self.confirm().await.is_err() {
+                sleep(CATCH_UP_PAUSE).await;
+            }
+        })
+        .await;
+    }
+
+    /// A copy-on-write clone of the whole state.
+    pub(crate) async fn view(
+        &self,
+        context: &RequestContext,
+        consistency: Consistency,
+    ) -> Result<(Header, Store), Error> {
+        self.catch_up_for(consistency).await;
+        let response = self.request(context, ClientRequest::View { consistency }).await?;
+        let ResponseBody::Viewed(store) = response.body else { return Err(Error::unexpected_response()) };
+        Ok((response.header, *store))
+    }
+}

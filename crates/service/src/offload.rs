@@ -1,0 +1,150 @@
+//! Runs work that takes milliseconds on other threads than the one that sends heartbeats.
+//!
+//! If clients share threads with the actor and the links, each step of a request delays them all, and the runtime takes
+//! dozens of steps between two checks of its timers. Hundreds of clients that list megabytes would hold up heartbeats
+//! until the followers elect another leader.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lograft_actor::tasks::{boxed, done};
+use lograft_actor::tenants::{Pool, Share, Tenant};
+use lograft_kv::{KeyRange, Store, Usage};
+use lograft_os::host::is_simulated;
+use rustix::process::nice;
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::Instant;
+
+use crate::{Error, RequestContext};
+
+/// Below this, handing the work to another thread costs more than it saves.
+const LARGE_BYTES: usize = 64 << 10;
+
+/// Visiting a key costs as much as processing this many bytes.
+pub(crate) const KEY_BYTES: usize = 64;
+
+/// How many jobs of one tenant run at a time. The others wait, and never start if their request is dropped.
+const JOBS_PER_TENANT: usize = 2;
+
+/// 10: beside a thread that serves requests, a job gets a tenth of the CPU time.
+const NICENESS: i32 = 10;
+
+static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT));
+
+static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut threads = Builder::new_multi_thread();
+    threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(|| {
+        // If this fails, other requests only wait longer.
+        let _ = nice(NICENESS);
+    });
+    threads.build().expect("threads can be started")
+});
+
+/// Runs `work`, which processes `cost_bytes`: in place if that is little, otherwise on another thread, where tenants take
+/// turns.
+pub async fn offload<T: Send + 'static>(
+    context: &RequestContext,
+    cost_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    if !is_large(cost_bytes) {
+        return work();
+    }
+    Box::pin(async { Slot::acquire(context.reservation.tenant()).await.run(work).await }).await
+}
+
+/// Like [`offload`], but fails if the work cannot start before the request's deadline.
+pub(crate) async fn search<T: Send + 'static>(
+    context: &RequestContext,
+    cost_bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    if !is_large(cost_bytes) {
+        return Ok(work());
+    }
+    let slot = SLOTS.wait(context.reservation.tenant(), 1, context.deadline).await;
+    let overloaded = || Error::overloaded("the number of searches of a user at a time", JOBS_PER_TENANT);
+    Ok(Slot(slot.ok_or_else(overloaded)?).run(work).await)
+}
+
+/// Whether work of this cost runs on another thread. A simulated machine has none.
+pub(crate) fn is_large(cost_bytes: usize) -> bool {
+    cost_bytes > LARGE_BYTES && !is_simulated()
+}
+
+/// The cost of visiting all keys of a range.
+pub(crate) fn scan_cost_bytes(store: &Store, range: &KeyRange) -> usize {
+    let Usage { keys, bytes } = store.usage(range);
+    usize::try_from(KEY_BYTES as u64 * keys + bytes).unwrap_or(usize::MAX)
+}
+
+/// The permit to run one job, for a caller that must not hold the job's input while it waits.
+pub(crate) struct Slot(Share);
+
+impl Slot {
+    pub(crate) async fn acquire(tenant: Tenant) -> Self {
+        loop {
+            if let Some(share) = SLOTS.wait(tenant, 1, Instant::now() + Duration::from_secs(3600)).await {
+                return Self(share);
+            }
+        }
+    }
+
+    pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        let (work, result) = boxed(work);
+        let job = async move {
+            let _share = self.0;
+            work();
+        };
+        done(THREADS.spawn(job.boxed())).await;
+        result.await.expect("a panic in the job has been propagated")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Mutex;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::thread;
+
+    use super::*;
+
+    async fn run<T: Send + 'static>(user: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
+        Slot::acquire(Tenant::user(user)).await.run(work).await
+    }
+
+    #[tokio::test]
+    async fn a_dropped_job_never_starts_and_a_busy_user_blocks_no_other() {
+        let (release, held) = std::sync::mpsc::channel::<()>();
+        let held = Arc::new(Mutex::new(held));
+        let occupy = || {
+            let held = Arc::clone(&held);
+            tokio::spawn(run("busy", move || held.lock().unwrap().recv().unwrap_err()))
+        };
+        let occupying = [occupy(), occupy()];
+        tokio::task::yield_now().await;
+        let started = Arc::new(AtomicBool::new(false));
+        let starts = Arc::clone(&started);
+        let dropped = tokio::spawn(run("busy", move || starts.store(true, Ordering::Relaxed)));
+        tokio::task::yield_now().await;
+        assert_ne!(run("other", || thread::current().id()).await, thread::current().id());
+        dropped.abort();
+        assert!(dropped.await.unwrap_err().is_cancelled());
+        drop(release);
+        for occupied in occupying {
+            occupied.await.unwrap();
+        }
+        // After these, every earlier job has finished.
+        for _ in 0..2 {
+            run("busy", || ()).await;
+        }
+        assert!(!started.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "the page cannot be made")]
+    async fn pitfall_54_a_panic_comes_back() {
+        run("any", || panic!("the page cannot be made")).await
+    }
+}

@@ -1,0 +1,160 @@
+//! Who sends a request.
+//!
+//! A request carries a credential: a bearer token, or the certificate of its connection. Whether that names a user depends on
+//! the auth state, so it is resolved again for every state that the request is checked against.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use lograft_actor::tenants::Tenant;
+use lograft_kv::{Access, KeyRange, Right, Signer, Token};
+use lograft_types::{Reason, token};
+
+use crate::Error;
+use crate::error::{quote, quote_half};
+
+/// The other end of a connection.
+#[derive(Clone, Debug, Default)]
+pub struct Remote {
+    /// `None` if it is unknown.
+    pub address: Option<IpAddr>,
+    /// The common name in its verified certificate.
+    pub certificate_name: Option<Arc<str>>,
+    /// The connection uses TLS or loopback, so it may carry tokens.
+    pub is_private: bool,
+    /// It has connected to the metrics listener, where status and metrics need no authentication.
+    pub is_observer: bool,
+}
+
+/// The identity that a request claims.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Principal {
+    Anonymous,
+    /// A certificate's common name.
+    Certificate(Arc<str>),
+    /// A token's SHA-256.
+    Token(Arc<str>),
+    /// The credential is unusable, for this reason.
+    Invalid(&'static str),
+}
+
+/// Why a principal may not do something.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    NoCredentials,
+    /// The credential names no user.
+    Unknown(&'static str),
+    /// The credential is unusable.
+    Invalid(&'static str),
+    /// This user's token has expired.
+    Expired(String, Token),
+    Forbidden(Right),
+    /// The user lacks a permission for some key of a lease, and may not learn which.
+    LeaseKeys,
+}
+
+impl Principal {
+    /// A token in the `authorization` header takes precedence over the connection's certificate.
+    pub(crate) fn new(authorization: Option<&[u8]>, remote: &Remote) -> Self {
+        let Some(authorization) = authorization else {
+            return remote.certificate_name.clone().map_or(Self::Anonymous, Self::Certificate);
+        };
+        if !remote.is_private {
+            return Self::Invalid("a token is only taken over TLS, or from this machine: use https://");
+        }
+        let parts = str::from_utf8(authorization).ok().and_then(|text| text.split_once(' '));
+        let Some((_, secret)) = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+            return Self::Invalid("the header authorization is not `Bearer TOKEN`");
+        };
+        token::digest(secret.trim()).map_or_else(Self::Invalid, |digest| Self::Token(digest.into()))
+    }
+
+    /// The user that this principal authenticates as.
+    pub(crate) fn user<'a>(&'a self, access: &'a Access) -> Result<&'a str, Denial> {
+        match self {
+            Self::Anonymous => Err(Denial::NoCredentials),
+            Self::Certificate(name) if access.users.contains_key(&**name) => Ok(name),
+            Self::Certificate(_) => Err(Denial::Unknown(
+                "the common name of the certificate is no user: `lograft user set NAME ROLE` adds one",
+            )),
+            Self::Token(digest) => match access.token(digest) {
+                // The state machine has no clock, so expiry is enforced here.
+                Some((user, token)) if token.end_s() <= now_s() => Err(Denial::Expired(user.to_owned(), token)),
+                Some((user, _)) => Ok(user),
+                None => {
+                    Err(Denial::Unknown("this token is not known: it was revoked, or belongs to another cluster"))
+                }
+            },
+            Self::Invalid(why) => Err(Denial::Invalid(why)),
+        }
+    }
+
+    /// The user, if auth is enabled and the principal authenticates.
+    pub(crate) fn known_user<'a>(&'a self, auth: Option<&'a Arc<Access>>) -> Option<&'a str> {
+        self.user(auth?).ok()
+    }
+
+    /// The user, or else the client's address.
+    pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
+        self.known_user(auth).map(Tenant::user).or_else(|| remote.address.map(Tenant::at)).unwrap_or_default()
+    }
+
+    /// Marks a write, so that the state machine can check the credential again when it applies it.
+    pub(crate) fn signer(&self, user: &str) -> Signer {
+        let user = user.to_owned();
+        match self {
+            Self::Token(digest) => Signer::Token { user, token: digest[..token::ID_CHARS].to_owned() },
+            Self::Anonymous | Self::Certificate(_) | Self::Invalid(_) => Signer::User(user),
+        }
+    }
+}
+
+/// Seconds since 1970.
+pub(crate) fn now_s() -> u64 {
+    today().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+impl From<Denial> for Error {
+    /// The error names only keys that were in the request, and never reveals whether they exist.
+    fn from(denial: Denial) -> Self {
+        match denial {
+            Denial::NoCredentials => Self::new(
+                Reason::Unauthenticated,
+                "authentication required: send a bearer token or a client certificate",
+            ),
+            Denial::Unknown(why) | Denial::Invalid(why) => Self::new(Reason::Unauthenticated, why),
+            Denial::Expired(_, token) => Self::new(
+                Reason::TokenExpired,
+                format!("the token expired at {}: ask an operator for a new one", date(token.expires_s)),
+            ),
+            Denial::Forbidden(right) => {
+                let action = match right {
+                    Right::Read(range) => format!("read {}", describe(&range)),
+                    Right::Write(range) => format!("write {}", describe(&range)),
+                    Right::Lease => "grant leases".to_owned(),
+                    Right::Backup => "take backups".to_owned(),
+                    Right::Observe => "see the state of the cluster".to_owned(),
+                    Right::Operate => "change the cluster and its rights".to_owned(),
+                };
+                Self::new(Reason::PermissionDenied, format!("the user has no right to {action}"))
+            }
+            Denial::LeaseKeys => Self::new(
+                Reason::PermissionDenied,
+                "the user has no right to do that: they lack the right over a key that is attached to the lease",
+            ),
+        }
+    }
+}
+
+/// A range in the terms that a client would use for it.
+fn describe(range: &KeyRange) -> String {
+    match (range.key(), &range.end) {
+        (Some(key), _) => format!("the key {}", quote(key)),
+        (None, None) if range.start.is_empty() => "all keys".to_owned(),
+        _ if *range == KeyRange::prefix(&range.start) => {
+            format!("all keys that begin with {}", quote(&range.start))
+        }
+        (None, None) => format!("all keys from {} on", quote(&range.start)),
+        (None, Some(end)) => format!("all keys from {} to {}", quote_half(&range.start), quote_half(end)),
+    }
+}

@@ -1,0 +1,81 @@
+//! Ends a stream when its principal loses the permission for it.
+//!
+//! A stream's memory counts against its user, so a stolen token must not keep it after its revocation. The client may read
+//! nothing, and then the stream is never polled: a separate task drops it.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use futures_util::stream::{self, BoxStream, Stream, StreamExt};
+use lograft_actor::tasks::spawn;
+use lograft_kv::KeyRange;
+use tokio::task::AbortHandle;
+
+use crate::authorizer::Permission;
+use crate::{Error, RequestContext, Service};
+
+/// The permission that a stream needs for as long as it lasts.
+pub(crate) enum StreamPermission {
+    Authenticated,
+    Read(KeyRange),
+    Backup,
+}
+
+struct AuthorizedStream<T> {
+    state: Arc<Mutex<State<T>>>,
+    monitor: AbortHandle,
+}
+
+struct State<T> {
+    items: BoxStream<'static, Result<T, Error>>,
+    waker: Waker,
+}
+
+impl Service {
+    /// Yields `items` until the permission is lost, and then the denial.
+    pub(crate) fn while_authorized<T: Send + 'static>(
+        &self,
+        context: &RequestContext,
+        permission: StreamPermission,
+        items: BoxStream<'static, Result<T, Error>>,
+    ) -> BoxStream<'static, Result<T, Error>> {
+        let state = Arc::new(Mutex::new(State { items, waker: Waker::noop().clone() }));
+        let (service, context, monitored) = (self.clone(), context.next_step(), Arc::downgrade(&state));
+        let monitor = spawn(async move {
+            let permission = match &permission {
+                StreamPermission::Authenticated => Permission::Authenticated,
+                StreamPermission::Read(range) => Permission::Read(range),
+                StreamPermission::Backup => Permission::Backup,
+            };
+            let error = service.0.authorizer.revoked(&context, permission).await;
+            context.reservation.revoke();
+            if let Some(state) = monitored.upgrade() {
+                let mut state = lock(&state);
+                state.items = stream::iter([Err(error)]).boxed();
+                state.waker.wake_by_ref();
+            }
+        });
+        AuthorizedStream { state, monitor: monitor.abort_handle() }.boxed()
+    }
+}
+
+impl<T> Stream for AuthorizedStream<T> {
+    type Item = Result<T, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let mut state = lock(&self.state);
+        state.waker.clone_from(context.waker());
+        state.items.poll_next_unpin(context)
+    }
+}
+
+impl<T> Drop for AuthorizedStream<T> {
+    fn drop(&mut self) {
+        self.monitor.abort();
+    }
+}
+
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}

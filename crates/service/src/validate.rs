@@ -1,0 +1,155 @@
+//! The limits of requests. A size equal to its limit is allowed.
+//!
+//! Every operation validates its own arguments. A front end calls these only to name a field of its own protocol in the
+//! error, or to check a size before the data has arrived.
+
+use lograft_kv::{CompareTarget, KeyRange, Once, Op, Operand, Selection, Txn};
+use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
+use lograft_types::{LeaseId, Reason};
+
+use crate::Error;
+
+/// The most comparisons and operations of a transaction, including nested ones. 128: etcd's limit for each of its lists.
+pub const MAX_OPERATIONS: usize = 128;
+
+/// How deeply transactions may be nested, including the outermost.
+const MAX_DEPTH: usize = 4;
+
+/// The longest request id. 128 bytes: a name and a hash in hexadecimal fit. The cluster remembers a million of them.
+pub const MAX_REQUEST_ID_BYTES: usize = 128;
+
+/// Checks a prefix or a bound, which may be empty. `field` names it in the error.
+///
+/// # Errors
+/// [`Reason::KeyTooLarge`].
+pub fn bound(field: &str, bytes: &[u8], limits: &Limits) -> Result<(), Error> {
+    at_most(Reason::KeyTooLarge, field, bytes.len(), limits.max_key_bytes, "--max-key-bytes")
+}
+
+/// Checks the size of a value.
+///
+/// # Errors
+/// [`Reason::ValueTooLarge`].
+pub fn value(bytes: usize, limits: &Limits) -> Result<(), Error> {
+    at_most(Reason::ValueTooLarge, "value", bytes, limits.max_value_bytes, "--max-value-bytes")
+}
+
+/// Checks how many keys a List asks for, and replaces 0 with the server's limit.
+///
+/// # Errors
+/// [`Reason::InvalidRequest`].
+pub fn list_limit(requested: u64, limits: &Limits) -> Result<u32, Error> {
+    let limit = limits.max_list_keys;
+    match u32::try_from(requested) {
+        Ok(0) => Ok(limit),
+        Ok(requested) if requested <= limit => Ok(requested),
+        Ok(_) | Err(_) => Err(Error::invalid(format!("limit is {requested} keys, the limit is {limit}"))),
+    }
+}
+
+pub(crate) fn key(key: &[u8], limits: &Limits) -> Result<(), Error> {
+    if key.is_empty() {
+        return Err(Error::invalid("key is 0 bytes, the minimum is 1"));
+    }
+    bound("key", key, limits)
+}
+
+pub(crate) fn range(range: &KeyRange, limits: &Limits) -> Result<(), Error> {
+    // The bound just after a key is that key and a zero byte.
+    let check = |field, bytes: &[u8]| bound(field, bytes.strip_suffix(&[0]).unwrap_or(bytes), limits);
+    check("start", &range.start)?;
+    range.end.as_deref().map_or(Ok(()), |end| check("end", end))
+}
+
+pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
+    if lease.get() == 0 { Err(Error::invalid("no lease has the id 0")) } else { Ok(()) }
+}
+
+pub(crate) fn request_id(once: &Once) -> Result<(), Error> {
+    match once.id.len() {
+        0 => Err(Error::invalid("an issued_revision needs a request_id")),
+        _ if once.id.contains('\0') => Err(Error::invalid("request_id contains the byte 0: use printable text")),
+        ..=MAX_REQUEST_ID_BYTES => Ok(()),
+        bytes => Err(Error::invalid(format!("request_id is {bytes} bytes, the limit is {MAX_REQUEST_ID_BYTES}"))),
+    }
+}
+
+/// Checks a List, and limits it to `max_bytes`.
+pub(crate) fn selection(selection: &mut Selection, max_bytes: usize, limits: &Limits) -> Result<(), Error> {
+    selection.limit = list_limit(selection.limit.into(), limits)?;
+    selection.max_bytes = max_bytes;
+    range(&selection.range, limits)
+}
+
+/// Checks a transaction, and divides one page among its Lists.
+pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
+    let (mut operations, mut lists) = (0, 0);
+    count(txn, 1, &mut operations, &mut lists)?;
+    if operations > MAX_OPERATIONS {
+        let message = format!("the transaction has more than {MAX_OPERATIONS} comparisons and operations");
+        return Err(Error::rejected(Reason::TooManyOperations, message));
+    }
+    txn.if_lease.map_or(Ok(()), lease)?;
+    parts(txn, limits.max_list_bytes / lists.max(1), limits)?;
+    txn.check().map_err(|twice| {
+        let message = format!("the transaction changes {} twice: each key may change once", crate::quote(twice.0));
+        Error::rejected(Reason::DuplicateKey, message)
+    })?;
+    // No node would accept a larger entry from its leader, whatever `--max-request-bytes` allows.
+    match txn.size_bytes() {
+        ..=LARGEST_VALUE_BYTES => Ok(()),
+        bytes => Err(Error::rejected(
+            Reason::RequestTooLarge,
+            format!("the transaction has {bytes} bytes, the limit is {LARGEST_VALUE_BYTES}"),
+        )),
+    }
+}
+
+/// Checks one operation other than a nested transaction's shape. `list_bytes`: the limit of each List.
+pub(crate) fn operation(operation: &mut Op, list_bytes: usize, limits: &Limits) -> Result<(), Error> {
+    match operation {
+        Op::Set { key: set, value: new, .. } => {
+            key(set, limits)?;
+            new.as_ref().map_or(Ok(()), |new| value(new.len(), limits))
+        }
+        Op::Delete { key: named, .. } | Op::Get { key: named } => key(named, limits),
+        Op::DeleteRange { range: deleted, .. } => range(deleted, limits),
+        Op::List(listed) => selection(listed, list_bytes, limits),
+        Op::Txn(inner) => parts(inner, list_bytes, limits),
+    }
+}
+
+fn count(txn: &Txn, depth: usize, operations: &mut usize, lists: &mut usize) -> Result<(), Error> {
+    if depth > MAX_DEPTH {
+        let message = format!("the transaction has more than {MAX_DEPTH} levels");
+        return Err(Error::rejected(Reason::TooManyOperations, message));
+    }
+    *operations += txn.compare.len() + txn.success.len() + txn.failure.len();
+    for operation in txn.success.iter().chain(&txn.failure) {
+        *lists += usize::from(matches!(operation, Op::List(_)));
+        if let Op::Txn(inner) = operation {
+            count(inner, depth + 1, operations, lists)?;
+        }
+    }
+    Ok(())
+}
+
+fn parts(txn: &mut Txn, list_bytes: usize, limits: &Limits) -> Result<(), Error> {
+    for compare in &txn.compare {
+        match &compare.keys {
+            CompareTarget::Key(compared) => key(compared, limits)?,
+            CompareTarget::Prefix(prefix) => bound("prefix", prefix, limits)?,
+        }
+        if let Operand::Value(operand) = &compare.operand {
+            value(operand.len(), limits)?;
+        }
+    }
+    txn.success.iter_mut().chain(&mut txn.failure).try_for_each(|part| operation(part, list_bytes, limits))
+}
+
+fn at_most(reason: Reason, field: &str, bytes: usize, limit: usize, flag: &str) -> Result<(), Error> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(Error::rejected(reason, format!("{field} is {bytes} bytes, the limit is {limit} ({flag})")))
+}

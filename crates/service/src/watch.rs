@@ -1,0 +1,398 @@
+//! Watches: the changes in a range of keys.
+//!
+//! A batch is built only when the client can take it. So a slow client has no queue, only a position
+//! ([`lograft_kv::Watcher`]), and its next batch holds everything since the last one.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_actor::change_feed::{ChangeFeed, MAX_WATCHES, NoFeed, Subscription};
+use lograft_kv::{Change, ChangeBatch, KeyRange, Position, Store, Watcher, WindowRead};
+use lograft_node::limits::KIB;
+use lograft_node::{Consistency, Header};
+use lograft_types::{Reason, Revision};
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use crate::authorizer::{Freshness, Permission};
+use crate::offload::{KEY_BYTES, Slot, is_large, scan_cost_bytes};
+use crate::stream::StreamPermission;
+use crate::{Error, RequestContext, ResponsePermit, Service, validate};
+
+/// Looking for changes and sending a batch costs as much as sending this many more bytes.
+const POLL_COST_BYTES: usize = KIB;
+
+/// After a batch, changes accumulate for this long. Otherwise a thousand watches of a busy key would cost more than the writes.
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pause before a watch asks a busy node for its state again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Where a watch starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WatchStart {
+    /// With the next change.
+    Now,
+    /// With the current contents of the range. This is a linearizable read.
+    Initial,
+    /// With the changes of this revision, which may lie in the future.
+    Revision(Revision),
+    /// After an earlier batch, from any node.
+    Resume(Position),
+}
+
+/// What a watch reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WatchOptions {
+    /// Keys that were set.
+    pub sets: bool,
+    /// Keys that were deleted.
+    pub deletions: bool,
+    /// The previous value with each change.
+    pub prev_kv: bool,
+    /// An empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
+    pub progress: bool,
+    /// A coalesced diff if the single changes are no longer available. Otherwise the watch ends with [`Reason::Compacted`].
+    pub coalesce: bool,
+}
+
+/// One response of a watch.
+#[derive(Clone, Debug)]
+pub struct WatchBatch {
+    /// The node's newest revision, which may be later than the changes.
+    pub header: Header,
+    /// The changes, and the position after them.
+    pub changes: ChangeBatch,
+    /// Whether the client may resume from that position. It may not until a future start revision is reached, because
+    /// another node would take the position for one of another history.
+    pub is_resumable: bool,
+    /// An upper bound on the bytes of the changes that are to be sent.
+    pub size_bytes: usize,
+}
+
+impl WatchOptions {
+    fn includes(self, change: &Change) -> bool {
+        if change.stored.is_some() { self.sets } else { self.deletions }
+    }
+
+    fn size_bytes(self, batch: &ChangeBatch) -> usize {
+        let bytes = |change: &Change| match &change.prev {
+            _ if !self.includes(change) => 0,
+            Some(prev) if !self.prev_kv => change.encoded_bytes() - prev.value.len(),
+            _ => change.encoded_bytes(),
+        };
+        batch.changes.iter().map(|change| bytes(change)).sum()
+    }
+}
+
+impl Service {
+    /// Starts a watch. The first batch comes at once. The stream ends with its first error.
+    ///
+    /// Each batch has its response memory attached when it is yielded, so a front end may merge many watches into one stream.
+    ///
+    /// # Errors
+    /// An invalid range, a missing permission, too many watches, [`Reason::Compacted`], or no leader in time.
+    pub async fn watch(
+        &self,
+        context: &RequestContext,
+        range: KeyRange,
+        start: WatchStart,
+        options: WatchOptions,
+    ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
+        validate::range(&range, self.limits())?;
+        // A slice would keep the whole request in memory for as long as the watch lasts.
+        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        let range = KeyRange { start: copy(&range.start), end: range.end.as_ref().map(copy) };
+        self.authorize_watch(context, &range).await?;
+        match start {
+            // Changes that the cluster has already acknowledged are not new. Without a majority, the node's own state counts.
+            WatchStart::Now => drop(self.0.node.confirm().await),
+            // Fails quickly, so that the client has time left for another node.
+            WatchStart::Initial => self.0.node.confirm().await.map_err(|_| lagging())?,
+            WatchStart::Revision(_) | WatchStart::Resume(_) => {}
+        }
+        // A node that catches up may have learned meanwhile that auth is enabled.
+        self.authorize_watch(context, &range).await?;
+        let feed = self.handle().feed();
+        let present = feed.present().revision;
+        let position = match start {
+            WatchStart::Now => Position::at(present),
+            WatchStart::Initial => Position::default(),
+            WatchStart::Revision(from) => {
+                Position::at(Revision::new(from.get().saturating_sub(1)).max(Revision::EMPTY_STORE))
+            }
+            WatchStart::Resume(position) => position,
+        };
+        if !options.coalesce && position.is_whole() && position.complete < feed.start() {
+            return Err(compacted(position.complete));
+        }
+        let tenant = context.principal.tenant(feed.guard().as_ref(), context.reservation.remote());
+        let subscription = feed.subscribe(Watcher::new(range.clone(), position), tenant)?;
+        self.check_watch_quota(context)?;
+        let (is_ahead, is_resumed) = (position.newest > present, matches!(start, WatchStart::Resume(_)));
+        let watch = Watch {
+            service: self.clone(),
+            context: context.next_step(),
+            subscription,
+            options,
+            sent_at: None,
+            is_caught_up: false,
+            is_ahead: is_ahead && is_resumed,
+            starts_later: is_ahead && !is_resumed,
+        };
+        let batches = stream::unfold(Some(watch), |watch| async {
+            let mut watch = watch?;
+            let next = watch.next().await;
+            let rest = next.is_ok().then_some(watch);
+            Some((next, rest))
+        });
+        Ok(self.while_authorized(context, StreamPermission::Read(range), batches.boxed()))
+    }
+
+    /// A client gives up after a denial, so only a confirmed one counts: a lagging node may not know its token yet.
+    async fn authorize_watch(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
+        let result = self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
+        result.map_err(|error| if error.reason == Reason::NoLeader { lagging() } else { error })
+    }
+
+    /// Checks the quotas of the user's roles, including the watch that has just subscribed.
+    fn check_watch_quota(&self, context: &RequestContext) -> Result<(), Error> {
+        let auth = self.0.node.auth();
+        let user = self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Authenticated)?;
+        let Some((access, user)) = auth.as_ref().zip(user) else { return Ok(()) };
+        for (name, role) in access.quotas_of(user) {
+            let quota = role.quota.watches;
+            if quota > 0 && self.role_watches(access, name) > quota {
+                return Err(Error::over_quota(Reason::TooManyWatches, name, "watches", quota));
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Watch {
+    service: Service,
+    context: RequestContext,
+    subscription: Subscription,
+    options: WatchOptions,
+    /// When the last batch was built; `None` before the first.
+    sent_at: Option<Instant>,
+    /// The last batch reached the node's newest revision.
+    is_caught_up: bool,
+    /// The client resumed from a position that this node has not reached yet.
+    is_ahead: bool,
+    /// The start revision lay in the future.
+    starts_later: bool,
+}
+
+impl Watch {
+    fn feed(&self) -> &ChangeFeed {
+        self.service.handle().feed()
+    }
+
+    async fn next(&mut self) -> Result<WatchBatch, Error> {
+        match self.sent_at {
+            None => self.service.0.node.catch_up_for(Consistency::Serializable).await,
+            Some(sent_at) if std::mem::take(&mut self.is_caught_up) => sleep_until(sent_at + BATCH_INTERVAL).await,
+            Some(_) => {}
+        }
+        let (changes, permit) = self.next_changes().await?;
+        // The changes are not newer than this auth state.
+        let range = self.subscription.watcher.range();
+        if Permission::Read(range).check(&self.context, self.service.0.node.auth().as_ref()).is_err() {
+            self.service.authorize_watch(&self.context, range).await?;
+            // A newer state allows it again. The client resumes, and is judged by that.
+            return Err(lagging());
+        }
+        self.sent_at = Some(Instant::now());
+        self.context.reservation.attach(permit);
+        let header = self.feed().present();
+        let is_resumable = !self.starts_later || changes.position.newest <= header.revision;
+        Ok(WatchBatch { header, is_resumable, size_bytes: self.options.size_bytes(&changes), changes })
+    }
+
+    async fn next_changes(&mut self) -> Result<(ChangeBatch, ResponsePermit), Error> {
+        let (mut is_progress_due, mut is_confirmed) = (false, false);
+        let mut permit = ResponsePermit::default();
+        loop {
+            if self.is_ahead {
+                self.check_history().await?;
+            }
+            let before = self.subscription.watcher.position();
+            let mut batch = match self.read_window().await? {
+                WindowRead::ChangeBatch(batch) => {
+                    self.is_caught_up = batch.position.complete >= self.feed().present().revision;
+                    batch
+                }
+                WindowRead::Behind => match self.read_diff().await? {
+                    Some(batch) => batch,
+                    None => continue,
+                },
+                WindowRead::Unfinished => {
+                    yield_now().await;
+                    continue;
+                }
+                WindowRead::Nothing | WindowRead::Early(_) => {
+                    permit = ResponsePermit::default();
+                    if self.sent_at.is_none() || is_confirmed {
+                        let position = self.subscription.watcher.position();
+                        return Ok((ChangeBatch { position, ..ChangeBatch::default() }, permit));
+                    }
+                    if is_progress_due {
+                        // Changes may arrive meanwhile, so the window is read once more.
+                        self.confirm_progress().await?;
+                        is_confirmed = true;
+                    } else {
+                        is_progress_due = self.wait_for_change().await;
+                    }
+                    continue;
+                }
+            };
+            batch.changes.retain(|change| self.options.includes(change));
+            // The end of a diff must be reported even without a change.
+            if batch.changes.is_empty() && !batch.is_difference {
+                continue;
+            }
+            let (bytes, reservation) = (self.options.size_bytes(&batch), &self.context.reservation);
+            if reservation.covers(&permit, bytes) {
+                return Ok((batch, permit));
+            }
+            drop(permit);
+            if let Some(permit) = reservation.try_reserve_response(bytes) {
+                return Ok((batch, permit));
+            }
+            if batch.is_difference {
+                return Ok((batch, self.context.await_response_permit(bytes).await));
+            }
+            // Thousands of watches may wait, so none of them keeps changes of the window alive: it reads them again.
+            drop(batch);
+            self.subscription.watcher = Watcher::new(self.subscription.watcher.range().clone(), before);
+            permit = self.context.await_response_permit(bytes).await;
+        }
+    }
+
+    /// Reads the feed's window when it is this watch's turn among those of its tenant.
+    async fn read_window(&mut self) -> Result<WindowRead, Error> {
+        let batch_bytes = self.service.limits().watch_response_bytes;
+        self.subscription.queue.turn().await;
+        let read = self.subscription.read(batch_bytes)?;
+        let work_bytes = match &read {
+            WindowRead::ChangeBatch(batch) => KEY_BYTES * batch.changes.len() + self.options.size_bytes(batch),
+            WindowRead::Unfinished | WindowRead::Behind => batch_bytes,
+            WindowRead::Nothing | WindowRead::Early(_) => 0,
+        };
+        self.subscription.queue.spend(POLL_COST_BYTES + work_bytes);
+        Ok(read)
+    }
+
+    /// Reads the next part of the diff from the store.
+    async fn read_diff(&mut self) -> Result<Option<ChangeBatch>, Error> {
+        let (before, batch_bytes) = (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
+        let mut slot = None;
+        let store = loop {
+            match self.service.0.node.view(&self.context.next_step(), Consistency::Serializable).await {
+                Ok((_, store)) if slot.is_some() || !is_large(diff_cost_bytes(&store, self.subscription.watcher.range())) => {
+                    break store;
+                }
+                // The view is dropped before the wait, because it keeps old values in memory.
+                Ok(view) => {
+                    drop(view);
+                    slot = Some(Slot::acquire(self.subscription.tenant()).await);
+                }
+                Err(error) if error.reason == Reason::ShuttingDown => return Err(NoFeed::Closed.into()),
+                // The node is overloaded, or is loading a snapshot.
+                Err(_) => {
+                    slot = None;
+                    sleep(RETRY_PAUSE).await;
+                }
+            }
+        };
+        let mut watcher = self.subscription.watcher.clone();
+        let diff = move || (watcher.catch_up(&store, batch_bytes), watcher);
+        let batch;
+        (batch, self.subscription.watcher) = match slot {
+            Some(slot) => slot.run(diff).await,
+            None => diff(),
+        };
+        // A client that has received a part of the initial contents always gets the rest.
+        if batch.is_some() && before.is_whole() && !self.options.coalesce {
+            return Err(compacted(before.complete));
+        }
+        Ok(batch)
+    }
+
+    /// A position that is ahead of the whole cluster belongs to another history, such as an earlier restore of the same
+    /// backup. The client then starts over.
+    async fn check_history(&mut self) -> Result<(), Error> {
+        let position = self.subscription.watcher.position();
+        if position.newest > self.feed().present().revision {
+            if self.service.0.node.confirm().await.is_err() {
+                return Ok(());
+            }
+            if position.newest > self.feed().present().revision {
+                if !self.options.coalesce {
+                    return Err(compacted(position.complete));
+                }
+                self.subscription.watcher.start_over();
+            }
+        }
+        self.is_ahead = false;
+        Ok(())
+    }
+
+    /// A node that has no leader, or lags, must not report progress.
+    async fn confirm_progress(&self) -> Result<(), Error> {
+        let has_leader = self.service.handle().status().await.is_ok_and(|status| status.leader.is_some());
+        if has_leader && self.service.0.node.confirm().await.is_ok() { Ok(()) } else { Err(lagging()) }
+    }
+
+    /// Waits until something may have changed. Returns whether a progress report is due instead.
+    async fn wait_for_change(&self) -> bool {
+        let (interval, woken) = (self.service.0.timing.watch_progress, self.subscription.woken());
+        if self.options.progress {
+            return timeout_at(self.sent_at.unwrap_or_else(Instant::now) + interval, woken).await.is_err();
+        }
+        if self.is_ahead {
+            // A majority may soon be able to tell which history the position belongs to.
+            let _ = timeout_at(Instant::now() + interval, woken).await;
+        } else {
+            woken.await;
+        }
+        false
+    }
+}
+
+/// The cost of a diff, which visits the keys of the range and its tombstones.
+fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
+    let tombstones = usize::try_from(store.deletions_in(range)).unwrap_or(usize::MAX);
+    scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))
+}
+
+fn lagging() -> Error {
+    let message = "the watch ends, because the node has no leader or lags, and may miss changes: go on at another node";
+    Error::new(Reason::NodeLagging, message)
+}
+
+fn compacted(after: Revision) -> Error {
+    let message = format!(
+        "the changes after revision {after} are gone: read what is there and watch from the revision after that, or leave \
+         out no_net to be told the difference"
+    );
+    Error::new(Reason::Compacted, message)
+}
+
+impl From<NoFeed> for Error {
+    fn from(error: NoFeed) -> Self {
+        match error {
+            NoFeed::Full => Self::new(
+                Reason::TooManyWatches,
+                format!("this node serves {MAX_WATCHES} watches already: ask another node, or end one of yours"),
+            ),
+            NoFeed::Closed => Self::new(
+                Reason::ShuttingDown,
+                "the watch ends, because the node is shutting down: go on at another node",
+            ),
+        }
+    }
+}

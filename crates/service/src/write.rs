@@ -1,0 +1,198 @@
+//! The path of every write: authorize, reserve what it will cost, submit, and interpret the result.
+
+use lograft_actor::tasks::spawn;
+use lograft_actor::tenants::Share;
+use lograft_kv::{Command, Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store, Txn};
+use lograft_node::{ClientRequest, Consistency, ResponseBody};
+use lograft_types::Reason;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep_until};
+
+use crate::admission::Work;
+use crate::audit::AuditEvent;
+use crate::principal::Denial;
+use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome, lease};
+
+/// A transaction that cannot touch more keys needs no work permit. 1,500: one page of a List, and all other operations.
+const CHEAP_KEYS: usize = 1500;
+
+/// The state may change before a transaction is applied. So it reserves at least its worst case divided by these, which
+/// still lets one user have 64 transactions over ranges in flight, and 4,096 that return a value.
+const WORK_DIVISOR: usize = 32;
+const RESPONSE_DIVISOR: usize = 64;
+
+impl Service {
+    /// Replicates and applies a command on behalf of the context's principal. The effect is never a refusal.
+    pub(crate) async fn write(&self, context: &RequestContext, command: Command) -> Result<Reply<Effect>, Error> {
+        let command = self.0.authorizer.authorize_write(context, command).await?;
+        let reply = self.submit(context, &command).await?;
+        match reply.value {
+            Effect::Refused(refusal) => Box::pin(self.refused(context, command, refusal)).await,
+            _ => Ok(reply),
+        }
+    }
+
+    async fn refused(&self, context: &RequestContext, command: Command, refusal: Refusal) -> Result<Reply<Effect>, Error> {
+        let (signer, unsigned) = command.by();
+        let event = || AuditEvent::write(&command, None);
+        match (&refusal, unsigned) {
+            (Refusal::Forbidden, Command::Revoke { .. }) => {
+                Err(self.0.audit.denied(context, Error::from(Denial::LeaseKeys).not_applied(), event()))
+            }
+            // The auth state changed while the write was in flight. The new state denies it with the exact reason and
+            // outcome, or it allows another attempt.
+            (Refusal::Nobody | Refusal::Forbidden, _) => {
+                let is_repeatable = matches!(unsigned, Command::Once(..));
+                let uncertain = |error: Error| match error.reason {
+                    Reason::Unauthenticated | Reason::PermissionDenied if is_repeatable => {
+                        error.with_outcome(WriteOutcome::Unknown)
+                    }
+                    _ => error,
+                };
+                self.0.node.barrier(context).await?;
+                let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
+                let reply = self.submit(context, &command).await?;
+                let Effect::Refused(refusal) = &reply.value else { return Ok(reply) };
+                Err(uncertain(refusal.into()))
+            }
+            (Refusal::NoLease(lease), _) if signer.is_some() && self.0.audit.is_logged() => {
+                if let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await {
+                    self.0.audit.foreign_lease(context, &store, *lease, event());
+                }
+                Err((&refusal).into())
+            }
+            _ => Err((&refusal).into()),
+        }
+    }
+
+    async fn submit(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
+        let worst = Cost::worst_case(command, self.limits().max_value_bytes);
+        let in_flight = match worst == Cost::default() {
+            true => None,
+            false => Some(Box::pin(self.reserve(context, command, worst)).await?),
+        };
+        let request = ClientRequest::Write(command.clone());
+        let result = self.0.audit.submit(context, request, |effect| AuditEvent::write(command, effect)).await;
+        let is_settled = result.as_ref().err().is_none_or(|error| error.outcome == Some(WriteOutcome::NotApplied));
+        let permit = in_flight.filter(|_| is_settled).map(InFlight::finish);
+        let response = result?;
+        let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
+        if let Some(mut permit) = permit {
+            let bytes = outcome.effect.size_bytes();
+            if !context.reservation.covers(&permit, bytes) {
+                // The values have grown since the estimate. The write is applied, so it can only wait.
+                drop(permit);
+                permit = Box::pin(context.await_response_permit(bytes)).await;
+            }
+            context.reservation.attach(permit);
+        }
+        Ok(Reply { header: response.header, value: outcome.effect })
+    }
+
+    /// Reserves what a write would cost in the current state.
+    async fn reserve(&self, context: &RequestContext, command: &Command, worst: Cost) -> Result<InFlight, Error> {
+        // This node may have no state at the moment, although the leader has one.
+        let view = self.0.node.view(context, Consistency::Serializable).await;
+        let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
+        // The response comes first: a client that reads nothing may wait long for it, and must hold no work meanwhile.
+        let response = context.reservation.reserve_response(cost.response_bytes, context.deadline).await?;
+        let work = match cost.keys {
+            0 => None,
+            keys => Some(context.reservation.reserve_work(Work::Write(keys), context.deadline).await?),
+        };
+        Ok(InFlight { permits: Some((response, work)), until: Instant::now() + context.request_timeout })
+    }
+}
+
+/// What a write costs beyond its own size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Cost {
+    /// The keys that every node visits to apply it; 0 if they are few.
+    keys: usize,
+    response_bytes: usize,
+}
+
+impl Cost {
+    fn worst_case(command: &Command, max_value_bytes: usize) -> Self {
+        match inner(command) {
+            Command::Txn(txn) => Self {
+                keys: Some(txn.most_work().min(MAX_TOUCHED_KEYS)).filter(|keys| *keys > CHEAP_KEYS).unwrap_or(0),
+                response_bytes: txn.max_returned_bytes(max_value_bytes),
+            },
+            Command::Revoke { .. } => Self { keys: MAX_TOUCHED_KEYS, response_bytes: 0 },
+            _ => Self::default(),
+        }
+    }
+
+    fn estimate(context: &RequestContext, store: &Store, command: &Command, worst: Self) -> Self {
+        match inner(command) {
+            Command::Txn(txn) => {
+                let keys = if worst.keys == 0 { 0 } else { store.touches_by(txn, MAX_TOUCHED_KEYS) };
+                Self {
+                    keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys),
+                    response_bytes: returned_bytes(store, txn)
+                        .clamp(worst.response_bytes / RESPONSE_DIVISOR, worst.response_bytes),
+                }
+            }
+            Command::Revoke { lease, .. } if lease::is_visible(context, store, *lease) => {
+                Self { keys: store.count_attached(*lease).min(worst.keys), response_bytes: 0 }
+            }
+            _ => Self::default(),
+        }
+    }
+}
+
+/// A command without its user and its request id.
+fn inner(command: &Command) -> &Command {
+    match command {
+        Command::By(_, command) | Command::Once(_, command) => inner(command),
+        command => command,
+    }
+}
+
+/// An upper bound on the keys and values that a transaction would return from `store`.
+fn returned_bytes(store: &Store, txn: &Txn) -> usize {
+    let range_bytes = |range| usize::try_from(store.usage(range).bytes).unwrap_or(usize::MAX);
+    let operation_bytes = |operation| match operation {
+        &Op::Get { ref key } | &Op::Set { ref key, prev_kv: true, .. } | &Op::Delete { ref key, prev_kv: true } => {
+            store.get(key).map_or(0, |stored| key.len() + stored.value.len())
+        }
+        Op::DeleteRange { range, prev_kv: true } => range_bytes(range).min(MAX_RETURNED_BYTES),
+        Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 0,
+        Op::List(selection) if selection.count_only => 0,
+        Op::List(selection) => range_bytes(&selection.range).min(selection.max_bytes),
+        Op::Txn(inner) => returned_bytes(store, inner),
+    };
+    let branches = [&txn.success, &txn.failure].map(|branch| branch.iter().map(operation_bytes).sum::<usize>());
+    branches[0].max(branches[1])
+}
+
+/// The permits of a submitted write.
+///
+/// If the client disconnects or its deadline passes, the nodes may still apply the write and send its result. So unless the
+/// outcome is known, the permits are kept for `--request-timeout`.
+#[derive(Debug)]
+struct InFlight {
+    permits: Option<(ResponsePermit, Option<Share>)>,
+    until: Instant,
+}
+
+impl InFlight {
+    /// The write was applied, or never will be.
+    fn finish(mut self) -> ResponsePermit {
+        self.permits.take().map(|(response, _)| response).unwrap_or_default()
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        // Without a runtime, the process is exiting.
+        if let Some(permits) = self.permits.take().filter(|_| Handle::try_current().is_ok()) {
+            let until = self.until;
+            spawn(async move {
+                sleep_until(until).await;
+                drop(permits);
+            });
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! The stable reasons of API errors.
+//!
+//! gRPC sends a reason as `google.rpc.ErrorInfo`, and HTTP as the field `reason`. Programs match on it; the message of an
+//! error is for people and may change. A reason is never renamed, but new ones may be added.
+
+use std::fmt;
+
+macro_rules! reasons {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
+        /// Why a request failed. See the [module](self).
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Reason {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Reason {
+            /// Every reason that this version knows.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// The name on the wire, such as `KEY_NOT_FOUND`.
+            pub const fn as_str(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+reasons! {
+    /// The request is malformed or contradicts itself.
+    InvalidRequest = "INVALID_REQUEST",
+    /// A key, prefix or bound exceeds `--max-key-bytes`.
+    KeyTooLarge = "KEY_TOO_LARGE",
+    /// A value exceeds `--max-value-bytes`.
+    ValueTooLarge = "VALUE_TOO_LARGE",
+    /// The request exceeds the size limit of its method.
+    RequestTooLarge = "REQUEST_TOO_LARGE",
+    /// A transaction has too many operations or levels.
+    TooManyOperations = "TOO_MANY_OPERATIONS",
+    /// A transaction would change one key twice.
+    DuplicateKey = "DUPLICATE_KEY",
+    /// The request body did not arrive in time.
+    RequestTimeout = "REQUEST_TIMEOUT",
+    /// The port requires TLS.
+    TlsRequired = "TLS_REQUIRED",
+    /// No such HTTP path, or no such service in a health check.
+    NotFound = "NOT_FOUND",
+    /// This port does not serve the method.
+    UnknownMethod = "UNKNOWN_METHOD",
+
+    /// Auth is enabled, and the request has no valid credentials.
+    Unauthenticated = "UNAUTHENTICATED",
+    /// The token has expired.
+    TokenExpired = "TOKEN_EXPIRED",
+    /// The user lacks a permission.
+    PermissionDenied = "PERMISSION_DENIED",
+    /// The request comes from a web page of another site, or names an unknown host.
+    ForbiddenOrigin = "FORBIDDEN_ORIGIN",
+
+    /// The key does not exist.
+    KeyNotFound = "KEY_NOT_FOUND",
+    /// The condition of a write does not hold.
+    ConditionFailed = "CONDITION_FAILED",
+    /// A transaction would touch too many keys or return too many bytes.
+    TxnTooLarge = "TXN_TOO_LARGE",
+    /// The requested changes are no longer available.
+    Compacted = "COMPACTED",
+    /// A different request has used this request id.
+    RequestIdReused = "REQUEST_ID_REUSED",
+    /// The cluster no longer remembers whether it applied this request.
+    RequestIdExpired = "REQUEST_ID_EXPIRED",
+    /// A limited DeleteRange with this request id has already deleted other keys.
+    PartiallyApplied = "PARTIALLY_APPLIED",
+    /// The lease has expired, was revoked or was never granted.
+    LeaseExpired = "LEASE_EXPIRED",
+    /// A lease with this id exists.
+    LeaseExists = "LEASE_EXISTS",
+    /// The lease has the maximum number of keys.
+    LeaseFull = "LEASE_FULL",
+    /// The write would exceed a quota of one of the user's roles.
+    QuotaExceeded = "QUOTA_EXCEEDED",
+
+    /// The role does not exist.
+    RoleNotFound = "ROLE_NOT_FOUND",
+    /// The user does not exist.
+    UserNotFound = "USER_NOT_FOUND",
+    /// The token does not exist.
+    TokenNotFound = "TOKEN_NOT_FOUND",
+    /// The token belongs to another user.
+    TokenExists = "TOKEN_EXISTS",
+    /// The change would lock out the caller or all operators.
+    WouldLockOut = "WOULD_LOCK_OUT",
+    /// Roles, users and tokens have reached their size limit.
+    AuthStateFull = "AUTH_STATE_FULL",
+    /// The member does not exist.
+    MemberNotFound = "MEMBER_NOT_FOUND",
+    /// The membership change is invalid or unsafe in the cluster's current state.
+    MemberChangeRejected = "MEMBER_CHANGE_REJECTED",
+    /// Leadership was not transferred.
+    TransferFailed = "TRANSFER_FAILED",
+
+    /// A limit on memory or concurrency is reached.
+    Overloaded = "OVERLOADED",
+    /// The node, or one of the user's roles, has reached its limit of watches.
+    TooManyWatches = "TOO_MANY_WATCHES",
+    /// The node has reached `--max-connections`.
+    TooManyConnections = "TOO_MANY_CONNECTIONS",
+    /// A disk that the write needs is full.
+    DiskFull = "DISK_FULL",
+    /// The required audit log cannot be written.
+    AuditUnavailable = "AUDIT_UNAVAILABLE",
+    /// No leader was available in time.
+    NoLeader = "NO_LEADER",
+    /// The leader changed, or rejected the forwarded request.
+    LeaderChanged = "LEADER_CHANGED",
+    /// The node is behind the cluster, or cannot confirm that it is not.
+    NodeLagging = "NODE_LAGGING",
+    /// The write was submitted, but its result did not arrive.
+    OutcomeUnknown = "OUTCOME_UNKNOWN",
+    /// The node is still waiting for the other initial members.
+    Bootstrapping = "BOOTSTRAPPING",
+    /// The node is shutting down.
+    ShuttingDown = "SHUTTING_DOWN",
+    /// A member does not support the request yet.
+    UpgradeRequired = "UPGRADE_REQUIRED",
+    /// The request names another cluster.
+    WrongCluster = "WRONG_CLUSTER",
+    /// A health check failed.
+    Unhealthy = "UNHEALTHY",
+    /// A snapshot could not be written or read in time.
+    SnapshotFailed = "SNAPSHOT_FAILED",
+    /// The client stopped reading a backup.
+    BackupAborted = "BACKUP_ABORTED",
+    /// A bug in the server.
+    Internal = "INTERNAL",
+}
+
+impl Reason {
+    /// The `domain` of `google.rpc.ErrorInfo`.
+    pub const DOMAIN: &str = "lograft";
+
+    /// The reason with this name; `None` if it is newer than this version.
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|reason| reason.as_str() == name)
+    }
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(self.as_str())
+    }
+}
