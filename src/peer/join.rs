@@ -55,9 +55,10 @@ const LISTENS: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1))
 /// The same if only this machine reaches its address: then an attempt to connect fails at once, and only the pause after it
 /// counts.
 const LISTENS_HERE: Duration = Duration::from_millis(500);
-/// How often a node that looks for somebody here is asked whether this node is meant.
+/// A call that settles nothing restarts the listening period, because the caller's cluster may be electing a leader. That
+/// ends after this many calls and [`CALLER_PERIOD`], so that no caller can block the bootstrap.
 const CALLER_QUESTIONS: u32 = 3;
-/// For this long after the start, it is asked at every call: its cluster may be electing a leader.
+/// See [`CALLER_QUESTIONS`].
 const CALLER_PERIOD: Duration = Duration::from_secs(5);
 /// How many of them may wait to be asked. They call again.
 pub(crate) const MAX_CALLERS: usize = 16;
@@ -194,7 +195,7 @@ impl Newcomer {
             false => Duration::ZERO,
         };
         let (mut reminders, mut may_be_known, mut listening_since) = (0, false, begun);
-        let mut asked = BTreeMap::<(String, Vec<String>), u32>::new();
+        let (mut questions, mut last_caller) = (0, None);
         loop {
             let mut missing = Vec::new();
             let mut founders = BTreeMap::new();
@@ -219,19 +220,26 @@ impl Newcomer {
                 awaited.send_replace(missing.clone());
             }
             if let Ok(caller) = callers.try_recv() {
-                // One that calls and does not answer must not hold this node up for ever.
-                let times = asked.entry((caller.name.clone(), caller.peer_urls.clone())).or_default();
-                *times += 1;
-                if *times <= CALLER_QUESTIONS || begun.elapsed() < CALLER_PERIOD {
-                    if let Some(outcome) = self.ask_caller(caller).await {
-                        return outcome;
-                    }
-                    // Its cluster may only have been unavailable for a moment, so wait for its next call.
+                last_caller = Some((caller.name.clone(), caller.cluster));
+                if let Some(outcome) = self.ask_caller(caller).await {
+                    return outcome;
+                }
+                questions += 1;
+                if questions <= CALLER_QUESTIONS || begun.elapsed() < CALLER_PERIOD {
                     listening_since = Instant::now();
                 }
             }
             let waited = begun.elapsed();
             if missing.is_empty() && self.would_found.is_some() && listening_since.elapsed() >= listens {
+                if let Some((caller, cluster)) = last_caller {
+                    warn!(
+                        caller,
+                        %cluster,
+                        "bootstrapping a new cluster, although a member of an existing one called this address and did \
+                         not admit this node; if this node replaces a member, stop it, empty its data directory and check \
+                         that it can reach the caller"
+                    );
+                }
                 // What one of them has written down counts more than what an empty directory says now.
                 founders.extend(written);
                 return Ok(JoinResult::Founder(founders));

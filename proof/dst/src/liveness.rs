@@ -30,6 +30,8 @@ const ELECTION_ROUND_TRIPS: u32 = 10;
 /// How long a silent leader may remain unsuspected, on top of [`SUSPICION_ROUND_TRIPS`].
 const SUSPICION: Duration = Duration::from_millis(400);
 const SUSPICION_ROUND_TRIPS: u32 = 2;
+/// How often a leader shows that it is alive.
+const PULSE_INTERVAL_MS: u64 = 50;
 /// How long links may take to return after a restart or a partition, on top of [`RECONNECT_ROUND_TRIPS`].
 const RECONNECT: Duration = Duration::from_secs(1);
 const RECONNECT_ROUND_TRIPS: u32 = 4;
@@ -125,6 +127,9 @@ fn play(
         // Leaving a fault out changes nothing that is drawn later.
         run.chance = Chance::new(chance.seed(), 0);
         let fault = run.chance.pick(faults);
+        if fault == Fault::DnsOutage && profile.dns_delay.is_none() {
+            continue;
+        }
         if run.cluster.faults.strikes(fault, "the cluster") {
             let described = |Violation(what)| Violation(format!("{fault:?}: {what}"));
             run.settle()?;
@@ -236,12 +241,11 @@ impl Run<'_> {
             }
             Fault::LeaderReturns => {
                 self.cluster.simulation.pause(machine, INDEFINITELY);
-                let campaigns = |cluster: &Cluster, node: &usize| {
-                    cluster.status(*node).is_some_and(|status| status.role != RoleName::Follower)
-                };
-                self.cluster
-                    .until("an election", |cluster| others.iter().find(|it| campaigns(cluster, it)))?;
-                self.cluster.run_for(self.round_trip * self.chance.pick(&[0, 1, 2, 3]) / 2)?;
+                // The followers suspect it between one pulse interval before the timeout and the timeout itself.
+                let election =
+                    u64::try_from((suspicion + 2 * self.round_trip).as_millis()).unwrap_or(u64::MAX);
+                let earliest = u64::try_from(SUSPICION.as_millis()).unwrap_or(u64::MAX) - PULSE_INTERVAL_MS;
+                self.cluster.run_for(Duration::from_millis(self.chance.between(earliest, election)))?;
                 self.cluster.simulation.wake_all();
                 Duration::ZERO
             }
@@ -286,6 +290,10 @@ impl Run<'_> {
             _ => unreachable!("{fault:?} may cost an election"),
         }
         self.cluster.run_for(AFTERMATH)?;
+        // Pre-votes leave the term alone, so an unchanged term does not show that every node has recovered.
+        for node in self.cluster.all() {
+            self.require_service(&[node], self.reconnect_bound())?;
+        }
         self.require_same_term()
     }
 

@@ -225,3 +225,32 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
     assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("n2 is at its address")));
     assert!(matches!(&answers[1].1, JoinAnswer::MayFound { own, .. } if own.incarnation == 12));
 }
+
+#[tokio::test]
+async fn callers_that_settle_nothing_delay_the_bootstrap_but_cannot_block_it() {
+    let node = Newcomer {
+        name: "n1".to_owned(),
+        incarnation: 1,
+        feature_level: level::CURRENT,
+        would_found: Some(CLUSTER),
+        others: Vec::new(),
+        has_lasting_address: true,
+        is_local: true,
+        is_restored: false,
+        dialer: Dialer::new(None, None),
+    };
+    let (calls, mut callers) = mpsc::channel(MAX_CALLERS);
+    tokio::spawn(async move {
+        // Each call claims another name, and a URL that cannot be dialed.
+        for number in 0.. {
+            let (name, peer_urls) = (format!("n{number}"), vec!["no URL".to_owned()]);
+            let caller = Caller { name, cluster: ClusterId::new(7), peer_urls, wants: NodeId::new(1) };
+            let Ok(()) = calls.send(caller).await else { return };
+        }
+    });
+    let started = Instant::now();
+    let result =
+        tokio::time::timeout(20 * CALLER_PERIOD, node.ask(&mut callers, &watch::Sender::default())).await;
+    assert_eq!(result.expect("it is not blocked"), Ok(JoinResult::Founder(BTreeMap::new())));
+    assert!(started.elapsed() >= CALLER_PERIOD);
+}
