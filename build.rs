@@ -1,37 +1,330 @@
-//! Compiles the protos in pure Rust, and writes the descriptor set to `OUT_DIR` for server reflection. The messages of
-//! the client port are in `crates/client`.
+//! The build script of `crates/proto`, which links to this file and to `proto/`. It compiles the messages, their gRPC
+//! clients and servers and their JSON, in pure Rust.
+//!
+//! The crate's `src/json.rs` states the rules of the JSON, and includes what is generated here. The lists below hold the
+//! exceptions.
+//! A field or a message that follows the rules needs no line in this file.
+//!
+//! Caveat: lists of ids, of bytes and of enums have no rule yet. The code for such a field does not compile.
 
+use std::collections::BTreeMap;
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use prost::Message;
+use prost::Message as _;
+use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 
-const OF_CLIENTS: [&str; 4] =
+const PROTOS: [&str; 4] =
     ["lograft/v1/kv.proto", "lograft/v1/lease.proto", "lograft/v1/cluster.proto", "lograft/v1/auth.proto"];
-const OF_PEERS: &str = "lograft/v1/raft.proto";
+const PEER_PROTO: &str = "lograft/v1/raft.proto";
+const PACKAGE: &str = "lograft.v1.";
+
+/// The requests that HTTP takes as a body. Only these can be read, and the messages in them.
+const BODIES: [&str; 3] = ["TxnRequest", "ChangeAuthRequest", "MemberChangeRequest"];
+
+/// The only response that is no document. All others can be written, and the messages in them.
+const RAW_RESPONSE: &str = "BackupChunk";
+
+/// Some fields, by their messages. The name of a text also stands for its `_bytes`.
+type Fields = &'static [(&'static str, &'static [&'static str])];
+
+/// A response leaves these out if they are 0, false or empty.
+const OMITTED_IF_DEFAULT: Fields = &[
+    ("KeyValue", &["lease"]),
+    ("DeleteRangeResponse", &["prev_kvs", "more"]),
+    ("WatchResponse", &["net", "restart"]),
+    ("TimeToLiveResponse", &["more"]),
+    ("LeaseInfo", &["owner", "name", "granted_s"]),
+    ("StatusResponse", &["leader_id", "others", "write_blockers"]),
+    ("OtherMember", &["error"]),
+    ("PortStatus", &["certificate_expires", "ca_expires"]),
+    ("MemberListResponse", &["leader_id"]),
+    ("MemberChangeResponse", &["leader_id"]),
+    ("Member", &["waits_for", "copy_urls"]),
+    ("Token", &["expires_in_s", "created_s", "expires_s"]),
+];
+
+/// A response that tells only keys leaves these out.
+const STORED_VALUES: Fields = &[("KeyValue", &["value"])];
+
+/// The function `write_MESSAGE_FIELD` in `src/json.rs` writes these.
+const WRITTEN_BY_HAND: Fields =
+    &[("Event", &["kv"]), ("TimeToLiveResponse", &["kvs"]), ("StatusResponse", &["latencies"])];
+
+/// A request must have these.
+const REQUIRED: Fields = &[
+    ("MemberChangeRequest", &["changes"]),
+    ("AddMember", &["name", "peer_urls"]),
+    ("PromoteMember", &["member"]),
+    ("RemoveMember", &["member"]),
+    ("UpdateMember", &["member", "peer_urls"]),
+    ("Role", &["name"]),
+    ("User", &["name"]),
+    ("Token", &["sha256"]),
+];
+
+/// A request must not have these: they belong to the whole transaction, or to a response.
+const REFUSED: Fields = &[
+    ("SetRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
+    ("DeleteRequest", &["if_mod_revision", "if_lease", "request_id", "issued_revision"]),
+    ("DeleteRangeRequest", &["limit", "if_lease", "request_id", "issued_revision"]),
+    ("Token", &["created_s", "expires_s"]),
+];
+
+/// A request may give these as `null`, which means that they are absent.
+const NULLABLE: Fields = &[
+    ("SetRequest", &["value"]),
+    ("Compare", &["value", "version", "create_revision", "mod_revision", "lease"]),
+    ("KeyRight", &["prefix"]),
+    ("Role", &["quota", "used"]),
+];
+
+/// The function `check_MESSAGE` in `src/json.rs` checks these once they are read.
+const CHECKED_BY_HAND: [&str; 2] = ["SetRequest", "ChangeAuthRequest"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    let all = protox::compile(OF_CLIENTS.into_iter().chain([OF_PEERS]), ["proto"])?;
+    let all = protox::compile(PROTOS.into_iter().chain([PEER_PROTO]), ["proto"])?;
     fs::write(out.join("lograft_descriptor.bin"), all.encode_to_vec())?;
-    let of_clients = protox::compile(OF_CLIENTS, ["proto"])?;
-    let services = of_clients.file.iter().flat_map(|file| &file.service);
+    let descriptors = protox::compile(PROTOS, ["proto"])?;
+    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
+    fs::write(out.join("json.rs"), json(&pool))?;
+    // Keys and values are shared, not copied: bytes fields become `bytes::Bytes`.
+    tonic_build::configure().build_server(false).bytes(".lograft.v1").compile_fds(descriptors)?;
+    if env::var_os("CARGO_FEATURE_SERVER").is_some() {
+        compile_servers(&out)?;
+    }
+    Ok(())
+}
+
+/// Generates what only a node needs: the servers of the client port, and the peer protocol.
+fn compile_servers(out: &Path) -> Result<(), Box<dyn Error>> {
+    let descriptors = protox::compile(PROTOS, ["proto"])?;
+    let services = descriptors.file.iter().flat_map(|file| &file.service);
     let methods = services.flat_map(|service| {
         service.method.iter().map(|method| format!("{}/{}", service.name(), method.name()))
     });
     fs::write(out.join("methods.rs"), format!("{:?}", methods.collect::<Vec<_>>()))?;
-    let servers = out.join("servers");
+    let (servers, peers) = (out.join("servers"), out.join("peers"));
     fs::create_dir_all(&servers)?;
+    fs::create_dir_all(&peers)?;
     tonic_build::configure()
         .build_client(false)
         .out_dir(servers)
-        .extern_path(".lograft.v1", "::lograft_client::v1")
-        // Those who watch share what a node tells them.
-        .extern_path(".lograft.v1.WatchResponse", "crate::proto::EncodedWatchResponse")
-        .compile_fds(of_clients)?;
-    // Commands and log payloads are shared, not copied: bytes fields become `bytes::Bytes`.
-    tonic_build::configure().bytes(".lograft.v1").compile_fds(protox::compile([OF_PEERS], ["proto"])?)?;
+        .extern_path(".lograft.v1", "crate::v1")
+        // Watches share the encoding of an event.
+        .extern_path(".lograft.v1.WatchResponse", "crate::EncodedWatchResponse")
+        .compile_fds(descriptors)?;
+    let peer_descriptors = protox::compile([PEER_PROTO], ["proto"])?;
+    tonic_build::configure().out_dir(peers).bytes(".lograft.v1").compile_fds(peer_descriptors)?;
     Ok(())
+}
+
+/// The code that writes the responses and reads the bodies.
+fn json(pool: &DescriptorPool) -> String {
+    let message = |name: &str| pool.get_message_by_name(&format!("{PACKAGE}{name}")).expect(name);
+    let lists = [OMITTED_IF_DEFAULT, STORED_VALUES, WRITTEN_BY_HAND, REQUIRED, REFUSED, NULLABLE];
+    for (name, fields) in lists.concat() {
+        for field in fields {
+            assert!(message(name).get_field_by_name(field).is_some(), "{name} has no field {field}");
+        }
+    }
+    let methods = pool.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+    let responses = methods.map(|method| method.output()).filter(|output| output.name() != RAW_RESPONSE);
+    let writers = with_parts(responses.collect()).map(|message| writer(&message));
+    let readers = with_parts(BODIES.map(message).into()).map(|message| reader(&message));
+    writers.chain(readers).collect()
+}
+
+/// These messages and all that occur in them, each once.
+fn with_parts(mut unvisited: Vec<MessageDescriptor>) -> impl Iterator<Item = MessageDescriptor> {
+    let mut all = BTreeMap::new();
+    while let Some(message) = unvisited.pop() {
+        if all.insert(message.full_name().to_owned(), message.clone()).is_none() {
+            unvisited.extend(message.fields().filter_map(|field| field.kind().as_message().cloned()));
+        }
+    }
+    all.into_values()
+}
+
+/// The code that writes a message.
+fn writer(message: &MessageDescriptor) -> String {
+    let path = rust_path(message.full_name());
+    let fields: String = message.fields().map(|field| write_field(&field) + "\n").collect();
+    format!(
+        "impl Response for {path} {{
+            fn write<O: SerializeMap>(&self, object: &mut O, values: Values) -> Result<(), O::Error> {{
+                {fields}
+                Ok(())
+            }}
+        }}
+        impl Serialize for {path} {{
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {{
+                Object(self, Values::Shown).serialize(serializer)
+            }}
+        }}\n"
+    )
+}
+
+/// The statement that writes a field.
+fn write_field(field: &FieldDescriptor) -> String {
+    let (message, name) = (field.parent_message(), field.name());
+    if is_in(WRITTEN_BY_HAND, field) {
+        return format!("write_{}_{name}(self, object)?;", snake_case(message.name()));
+    }
+    // A text and its bytes are one field, at the place of the text.
+    let sibling = |name: &str| message.get_field_by_name(name).filter(|_| oneof(field).is_none());
+    if stem(field) != name && sibling(stem(field)).is_some() {
+        return String::new();
+    }
+    if sibling(&format!("{name}_bytes")).is_some_and(|bytes| bytes.kind() == Kind::Bytes) {
+        let write = format!(
+            r#"write_text_or_bytes(object, ("{name}", &self.r#{name}), ("{name}64", &self.{name}_bytes))?;"#
+        );
+        let is_stored = is_in(STORED_VALUES, field);
+        return if is_stored { format!("if values == Values::Shown {{ {write} }}") } else { write };
+    }
+    let value = match field.kind() {
+        Kind::Message(_) if field.is_list() => "&Objects(value, values)".to_owned(),
+        Kind::Message(_) => "&Object(value, values)".to_owned(),
+        Kind::Enum(_) => format!("self.r#{name}().as_str_name()"),
+        Kind::Bytes => "&Base64(value.clone())".to_owned(),
+        _ if is_id(field) => "&id_text(*value)".to_owned(),
+        _ => "value".to_owned(),
+    };
+    let write = format!("object.serialize_entry({:?}, {value})?;", json_name(field));
+    if let Some(oneof) = oneof(field) {
+        format!("if let Some({}(value)) = &self.r#{} {{ {write} }}", variant(&oneof, field), oneof.name())
+    } else if field.supports_presence() {
+        format!("if let Some(value) = &self.r#{name} {{ {write} }}")
+    } else if is_in(OMITTED_IF_DEFAULT, field) {
+        format!("let value = &self.r#{name}; if !is_default(value) {{ {write} }}")
+    } else {
+        format!("let value = &self.r#{name}; {write}")
+    }
+}
+
+/// The code that reads a message.
+fn reader(message: &MessageDescriptor) -> String {
+    let path = rust_path(message.full_name());
+    let fields = || message.fields().filter(|field| !is_in(REFUSED, field));
+    let names: Vec<_> = fields().map(|field| json_name(&field)).collect();
+    let required: Vec<_> =
+        fields().filter(|field| is_in(REQUIRED, field)).map(|field| json_name(&field)).collect();
+    let is_choice = message.oneofs().len() == 1 && fields().all(|field| oneof(&field).is_some());
+    let arm = |field| format!("{:?} => {{ {} }}\n", json_name(&field), read_field(&field));
+    let arms: String = fields().map(arm).collect();
+    let check = if CHECKED_BY_HAND.contains(&message.name()) {
+        format!("check_{}(self, given)", snake_case(message.name()))
+    } else {
+        "Ok(())".to_owned()
+    };
+    format!(
+        "impl Request for {path} {{
+            const FIELDS: &[&str] = &{names:?};
+            const REQUIRED: &[&str] = &{required:?};
+            const IS_CHOICE: bool = {is_choice};
+            fn read<'de, O: MapAccess<'de>>(&mut self, name: &str, object: &mut O) -> Result<bool, O::Error> {{
+                match name {{
+                    {arms}
+                    _ => unreachable!(\"the name is one of FIELDS\"),
+                }}
+                Ok(true)
+            }}
+            fn check(&self, given: &[&str]) -> Result<(), &'static str> {{ {check} }}
+        }}
+        impl<'de> Deserialize<'de> for {path} {{
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {{
+                deserializer.deserialize_map(Reader(Self::default()))
+            }}
+        }}\n"
+    )
+}
+
+/// The statements that read a field.
+fn read_field(field: &FieldDescriptor) -> String {
+    let name = field.name();
+    let pattern = match field.kind() {
+        Kind::Bytes => "Base64(value)",
+        _ if is_id(field) => "Id(value)",
+        _ => "value",
+    };
+    let read = if is_in(NULLABLE, field) {
+        format!("let Some({pattern}) = object.next_value()? else {{ return Ok(false) }};")
+    } else {
+        format!("let {pattern} = object.next_value()?;")
+    };
+    let value = match field.kind() {
+        Kind::Enum(of) => {
+            format!("named::<_, O::Error>(value, {}::from_str_name)?.into()", rust_path(of.full_name()))
+        }
+        _ => "value".to_owned(),
+    };
+    let store = if let Some(oneof) = oneof(field) {
+        let (variant, oneof) = (variant(&oneof, field), oneof.name());
+        format!("choose::<_, O::Error>({oneof:?}, &mut self.r#{oneof}, {variant}({value}))?;")
+    } else if field.supports_presence() {
+        format!("self.r#{name} = Some({value});")
+    } else if matches!(stem(field), "start" | "end") {
+        format!("self.r#{name} = {value}; check_bound::<O::Error>(self.r#{name}.as_ref())?;")
+    } else {
+        format!("self.r#{name} = {value};")
+    };
+    read + &store
+}
+
+fn is_in(list: Fields, field: &FieldDescriptor) -> bool {
+    let message = field.parent_message().name();
+    list.iter().any(|(name, fields)| *name == message && fields.contains(&stem(field)))
+}
+
+/// Whether a number only names something, and may use all of its 64 bits.
+fn is_id(field: &FieldDescriptor) -> bool {
+    let last_word = field.name().rsplit('_').next();
+    field.kind() == Kind::Uint64 && matches!(last_word, Some("id" | "lease" | "incarnation"))
+}
+
+/// The name of a field: `key` also for the bytes in `key_bytes`.
+fn stem(field: &FieldDescriptor) -> &str {
+    field.name().strip_suffix("_bytes").filter(|_| field.kind() == Kind::Bytes).unwrap_or(field.name())
+}
+
+fn json_name(field: &FieldDescriptor) -> String {
+    if field.kind() == Kind::Bytes { format!("{}64", stem(field)) } else { field.name().to_owned() }
+}
+
+/// The `oneof` of a field. Descriptors also put each `optional` field into one, which does not count.
+fn oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
+    field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
+}
+
+/// The variant that prost makes of a field in a `oneof`.
+fn variant(oneof: &OneofDescriptor, field: &FieldDescriptor) -> String {
+    format!("{}::{}", rust_path(oneof.full_name()), camel_case(field.name()))
+}
+
+/// The type that prost makes of a message, an enum or a `oneof`.
+fn rust_path(full_name: &str) -> String {
+    let mut names: Vec<_> =
+        full_name.strip_prefix(PACKAGE).expect("there is one package").split('.').collect();
+    let name = camel_case(names.pop().expect("a split has a part"));
+    let modules: String = names.into_iter().map(|parent| snake_case(parent) + "::").collect();
+    format!("v1::{modules}{name}")
+}
+
+fn camel_case(name: &str) -> String {
+    name.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
+}
+
+fn snake_case(name: &str) -> String {
+    let mut snake = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && !snake.is_empty() {
+            snake.push('_');
+        }
+        snake.push(letter.to_ascii_lowercase());
+    }
+    snake
 }

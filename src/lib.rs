@@ -1,33 +1,19 @@
-//! Lograft: a Raft-replicated key-value node.
+//! Lograft: a Raft-replicated key-value store.
 //!
-//! This package is the program. Below it, in `crates/`, are the pure core (`lograft-raft`, `lograft-kv`), the
-//! log (`lograft-storage`) and the synchronous node that ties them together (`lograft-node`). Here the
-//! [`actor`] owns the node, and thin layers ([`grpc`], [`http`], [`peer`]) reach it. `docs/ARCHITECTURE.md`
-//! is the map of the code.
+//! This package is the program: [`cli`] is its command line. The node, the client and everything below them are in
+//! `crates/`, and are re-exported here for the tests, benchmarks and examples. `docs/ARCHITECTURE.md` is the map of the code.
 
 #![forbid(unsafe_code)]
 
+pub use lograft_actor as actor;
 pub use lograft_bench as bench;
 pub use lograft_client as client;
 pub use lograft_config as config;
+pub use lograft_net as net;
+pub use lograft_proto as proto;
+pub use lograft_server::{backup, server};
 
-pub mod actor;
-pub mod api;
-pub mod backup;
-mod budget;
 pub mod cli;
 #[cfg(any(test, fuzzing))]
 #[doc(hidden)]
 pub mod fuzzing;
-pub mod grpc;
-pub mod http;
-mod observe;
-pub mod peer;
-mod port;
-pub mod proto;
-#[cfg(any(test, fuzzing))]
-mod scripted_node;
-pub mod server;
-mod shared_answer;
-mod tasks;
-mod tls;

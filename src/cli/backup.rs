@@ -7,15 +7,15 @@ use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::backup::receiver::{BackupError, IncomingBackup, PartSequence};
-use crate::backup::restore::{RestoreError, restore as restore_into};
-use crate::backup::source::STDIN;
-use crate::backup::verify::{FileFacts, VerifyError, verify as verify_path};
-use crate::client::Chunks;
-use crate::config::ServerConfig;
+use lograft_client::Chunks;
+use lograft_config::ServerConfig;
+use lograft_server::backup::receiver::{BackupError, IncomingBackup, PartSequence};
+use lograft_server::backup::restore::{RestoreError, restore as restore_into};
+use lograft_server::backup::source::STDIN;
+use lograft_server::backup::verify::{FileFacts, VerifyError, verify as verify_path};
 
-use lograft_cli::args::check_symlinks;
-use lograft_cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
+use crate::cli::args::check_symlinks;
+use crate::cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
 use super::verbs::{client, run};

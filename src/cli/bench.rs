@@ -11,11 +11,11 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::bench::{Load, Part, Target};
-use crate::client::{Client, Options};
-use crate::config::HttpUrl;
+use lograft_bench::{Load, Part, Target};
+use lograft_client::{Client, Options};
+use lograft_config::HttpUrl;
 
-use lograft_cli::command_line::BenchArgs;
+use crate::cli::command_line::BenchArgs;
 use render::Report;
 
 use super::exit::{Code, Failure, say};

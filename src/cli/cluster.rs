@@ -29,11 +29,11 @@ use tokio::sync::{mpsc, watch};
 
 use super::exit::{Code, Failure};
 use super::output::{self, quoted};
-use crate::client::TlsFiles;
-use crate::server::systemd;
+use crate::cli::args::check_symlinks;
+use crate::cli::command_line::ClusterArgs;
 use child::{Event, Keeper, Stop};
-use lograft_cli::args::check_symlinks;
-use lograft_cli::command_line::ClusterArgs;
+use lograft_client::TlsFiles;
+use lograft_server::server::systemd;
 use plan::Plan;
 
 /// How long a node that died stays down. The pause doubles while it dies again and again.

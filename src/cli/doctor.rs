@@ -14,17 +14,20 @@ use lograft_os::process::raise_descriptor_limit;
 use lograft_storage::{DirectoryError, HostOs};
 use tokio::time::Instant;
 
-use lograft_cli::args::{ClientArgs, Format, check_symlinks};
-use lograft_cli::command_line::DoctorArgs;
-use lograft_cli::verbs::{self, connect_to};
+use crate::cli::args::{ClientArgs, Format, check_symlinks};
+use crate::cli::command_line::DoctorArgs;
+use crate::cli::verbs::{self, connect_to};
 
 use super::exit::{Code, Failure};
 use super::{output, render};
-use crate::backup::verify::{VerifyError, verify};
-use crate::client::diagnosis::{self, Finding, Grade, Inquiry, SLOW_FLUSH};
-use crate::client::{Answers, HttpUrl};
-use crate::proto::v1;
-use crate::server::in_memory_warning;
+use lograft_client::HttpUrl;
+use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry, SLOW_FLUSH};
+use lograft_proto::v1;
+use lograft_server::backup::verify::{VerifyError, verify};
+use lograft_server::server::in_memory_warning;
+
+/// The status of the node at each address.
+type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 
 /// A node with fewer descriptors turns clients away early.
 const FEW_DESCRIPTORS: u64 = 4096;
@@ -84,14 +87,14 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
 
 /// Asks the endpoints that were given, and then all members that they know. Returns how many of the answers, the first
 /// ones, are of endpoints that were given.
-async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Answers<v1::StatusResponse>), Failure> {
+async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Statuses), Failure> {
     let given: BTreeSet<String> = args.endpoints.urls().iter().map(HttpUrl::endpoint).collect();
     let mut endpoints: Vec<String> = given.iter().cloned().collect();
     let mut answers = Vec::new();
     let mut elections = 0;
     loop {
         answers = match connect_to(endpoints.clone(), args) {
-            Ok(client) => client.statuses_with_others().await,
+            Ok(client) => verbs::for_diagnosis(&client.statuses_with_others().await),
             // What the members give to their clients may need files that are only here if one was named.
             Err(_) if !answers.is_empty() => break,
             Err(failure) => return Err(failure),
@@ -110,7 +113,7 @@ async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Answers<v1::StatusRe
     Ok((given.len(), answers))
 }
 
-fn asked(given: usize, answers: &Answers<v1::StatusResponse>) -> Vec<Inquiry<'_>> {
+fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
     let asked = Inquiry::named(answers).into_iter().enumerate();
     asked.map(|(place, asked)| Inquiry { is_named: place < given, ..asked }).collect()
 }

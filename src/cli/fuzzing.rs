@@ -8,9 +8,9 @@ use clap::ColorChoice;
 use clap::error::ErrorKind;
 
 use super::exit::one_line;
-use crate::config::{HttpUrl, Layers, ServerConfig};
-use lograft_cli::args::ClientArgs;
-use lograft_cli::command_line::{self, ClusterArgs, ServeArgs, Verb};
+use crate::cli::args::ClientArgs;
+use crate::cli::command_line::{self, ClusterArgs, ServeArgs, Verb};
+use lograft_config::{HttpUrl, Layers, ServerConfig};
 
 /// Any arguments, each ended by a zero byte, as `/proc` shows those of a process.
 ///

@@ -15,12 +15,12 @@ use lograft_storage::inspect::{InspectedRecord, Problem, records};
 use lograft_storage::{Directory, DirectoryError, HostOs, RecordKind};
 use lograft_types::{EntryId, EntryKind};
 
-use crate::actor::snapshot_files;
+use lograft_actor::snapshot_files;
 
 use super::exit::{Code, Failure, say};
 use super::output;
-use lograft_cli::args::check_symlinks;
-use lograft_cli::command_line::LogArgs;
+use crate::cli::args::check_symlinks;
+use crate::cli::command_line::LogArgs;
 
 #[cfg(test)]
 mod tests;

@@ -28,8 +28,8 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::config::{LogFormat, LogLevel};
-use crate::observe::sanitize::sanitize;
+use lograft_actor::sanitize::sanitize;
+use lograft_config::{LogFormat, LogLevel};
 
 /// Lines that may wait to be written.
 const MAX_QUEUED_LINES: usize = 4096;

@@ -9,29 +9,47 @@
 //!
 //! # Caveats
 //! - A List of many keys is read page by page: each page is a linearizable read of its own; the whole is not a snapshot.
-//! - The flags of `serve` come from the table in [`crate::config`], not from a derived struct, so that flags,
+//! - The flags of `serve` come from the table in [`lograft_config`], not from a derived struct, so that flags,
 //!   environment and file cannot drift apart.
 
+#![allow(missing_docs, reason = "only the program and its tests use these modules")]
+
+pub mod args;
+pub mod auth;
+pub mod authority;
 mod backup;
 mod bench;
+pub mod cert;
 mod cluster;
+pub mod color;
+pub mod command_line;
+pub mod docs;
 mod doctor;
+pub mod events;
+pub mod exit;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzzing;
+pub mod keys;
+pub mod lease;
+pub mod lock;
 mod log;
 pub mod logging;
+pub mod member;
 mod node;
+pub mod output;
 mod parent;
+pub mod render;
 mod serve;
 mod signals;
+pub mod top;
+pub mod txn;
+pub mod verbs;
+pub mod watch;
 
 use std::process::ExitCode;
 
-use lograft_cli::command_line::{self, Cli, Verb};
-pub use lograft_cli::exit::{Code, Failure};
-use lograft_cli::{
-    auth, cert, color, docs, exit, lease, lock, member, output, render, top, txn, verbs, watch,
-};
+use command_line::{Cli, Verb};
+pub use exit::{Code, Failure};
 
 /// Runs the program with the process's arguments.
 pub fn main() -> ExitCode {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use lograft_os::process::raise_descriptor_limit;
 use tracing::{error, warn};
 
-use crate::actor::ActorEnd;
-use crate::config::ServerConfig;
-use crate::server::systemd;
-use crate::server::{Server, StartError};
+use lograft_actor::ActorEnd;
+use lograft_config::ServerConfig;
 use lograft_node::HaltReason;
+use lograft_server::server::systemd;
+use lograft_server::server::{Server, StartError};
 
 use super::exit::{Code, Failure, say};
 use super::{logging, signals};

@@ -1,10 +1,10 @@
 //! `lograft serve` and `lograft config`.
 
-use crate::config::{Layers, LogFormat, ServerConfig, render};
+use lograft_config::{Layers, LogFormat, ServerConfig, render};
 
 use super::exit::Failure;
 use super::{logging, node, output, parent};
-use lograft_cli::command_line::ServeArgs;
+use crate::cli::command_line::ServeArgs;
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::logging;
-use crate::tls::reload;
+use lograft_server::reload;
 
 /// Notified when the process that started this one is gone.
 pub(super) static PARENT_GONE: Notify = Notify::const_new();

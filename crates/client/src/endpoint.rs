@@ -19,10 +19,10 @@ use tonic::codegen::http::uri::InvalidUri;
 use tonic::transport::{self, Channel};
 
 use super::error::Error;
-use super::net::{self, Duplex, Resolver, Stream};
-use super::tls::{self, TlsFiles};
-use super::url::HttpUrl;
-use super::wording::innermost;
+use lograft_net::HttpUrl;
+use lograft_net::tls::{self, TlsFiles};
+use lograft_net::wording::{in_words, innermost};
+use lograft_net::{self as net, Duplex, Resolver, Stream};
 
 /// An address to connect to, and the connection in use.
 #[derive(Debug)]
@@ -188,13 +188,6 @@ impl Endpoint {
             }),
         }
     }
-}
-
-/// A duration for people, rounded: what is left of a timeout is seldom a round number.
-pub(super) fn in_words(duration: Duration) -> String {
-    let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let round = if ms < 100 { ms.max(1) } else { (ms.saturating_add(50)) / 100 * 100 };
-    humantime::format_duration(Duration::from_millis(round)).to_string()
 }
 
 /// Reports the first bytes that arrive, and keeps `open` as long as the connection.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
-use super::endpoint::in_words;
-use super::{FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME, wording};
+use super::{FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};
+use lograft_net::wording::{self, in_words};
 
 /// The error of a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

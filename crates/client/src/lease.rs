@@ -8,6 +8,8 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use lograft_types::MAX_LEASE_NAME_BYTES;
+
 use super::call::{Call, decode};
 use super::write::{DrawnGrant, DrawnRevoke, Write};
 use super::{Client, Error, v1};
@@ -19,12 +21,6 @@ const REVOKE: &str = "/lograft.v1.Lease/Revoke";
 ///
 /// 3: one lost response does no harm.
 const KEEP_ALIVES: u32 = 3;
-
-/// The longest name of a lease, in bytes.
-///
-/// 128: the name of a lock, a host and a process.
-#[doc(hidden)]
-pub const MAX_LEASE_NAME_BYTES: usize = 128;
 
 /// How long to wait after a keep-alive that has failed.
 const RETRY: Duration = Duration::from_millis(100);
@@ -193,7 +189,7 @@ impl Client {
 fn name_for(purpose: &str) -> String {
     // A container has the name of its pod or itself there. Without one, the number of the process has to do.
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let holder = match crate::net::simulated() {
+    let holder = match lograft_net::simulated() {
         // A seed plays the same in every process.
         Some(_) => "simulated".to_owned(),
         None => format!("{}:{}", host.trim(), std::process::id()),

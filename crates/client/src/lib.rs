@@ -35,29 +35,12 @@
 #![forbid(unsafe_code)]
 
 mod call;
-#[doc(hidden)]
-#[allow(missing_docs, reason = "only the program uses it")]
-pub mod diagnosis;
-mod duration;
 mod endpoint;
 mod error;
-#[doc(hidden)]
-pub mod file;
-#[doc(hidden)]
-pub mod json;
 mod known_cluster;
 mod lease;
 mod lock;
-#[doc(hidden)]
-pub mod net;
-mod size;
-pub mod tls;
-#[doc(hidden)]
-pub mod token;
-mod url;
 mod watch;
-#[doc(hidden)]
-pub mod wording;
 mod write;
 
 use std::sync::Arc;
@@ -68,6 +51,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use lograft_net::wording;
 use prost::Message;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tonic::metadata::AsciiMetadataValue;
@@ -75,33 +59,16 @@ use tonic::transport::Channel;
 use tonic::{Request, Streaming};
 
 use call::{Call, decode, next_message};
-#[doc(hidden)]
-pub use duration::{date, parse_duration};
 use endpoint::Endpoint;
 pub use error::Error;
 use error::Failure;
-pub use lease::{Lease, MAX_LEASE_NAME_BYTES};
+pub use lease::Lease;
 pub use lock::Lock;
-pub use size::parse_size;
-pub use tls::TlsFiles;
-pub use url::HttpUrl;
+pub use lograft_net::tls::TlsFiles;
+pub use lograft_net::{HttpUrl, tls};
+pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME, v1};
+pub use lograft_types::token;
 pub use watch::Watch;
-
-/// The messages of package `lograft.v1`, and the plain gRPC clients.
-#[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
-pub mod v1 {
-    tonic::include_proto!("lograft.v1");
-}
-
-/// The outcome of a failed write, as gRPC metadata and as an HTTP header: `not-applied` or `unknown`.
-pub const OUTCOME: &str = "lograft-outcome";
-/// Metadata of a failed condition: the key's mod_revision, 0 if the key does not exist.
-pub const FOUND_MOD_REVISION: &str = "lograft-found-mod-revision";
-/// The cluster that a request is meant for, as gRPC metadata and as an HTTP header. A node of another one refuses it,
-/// and names its own in the same metadata.
-pub const CLUSTER_ID: &str = "lograft-cluster-id";
-/// Metadata of a request that some members do not understand yet: its value is `true`.
-pub const NEEDS_UPGRADE: &str = "lograft-needs-upgrade";
 
 /// An endpoint that takes longer than this is slow: a healthy one responds in a tenth of it, and an election takes
 /// several times as long.
@@ -186,7 +153,7 @@ impl Client {
         if options.endpoints.is_empty() {
             return Err(Error::Invalid("no endpoint was given".to_owned()));
         }
-        let resolver = net::Resolver::default();
+        let resolver = lograft_net::Resolver::default();
         let parse =
             |address: &String| Endpoint::parse(address, options.dial_timeout, &options.tls, &resolver);
         let parse_all = || options.endpoints.iter().map(parse).collect::<Result<Arc<[Endpoint]>, _>>();
@@ -598,18 +565,6 @@ impl Chunks {
                 Err(Error::Failed(format!("nothing more of the backup arrived within {seconds} s")))
             }
         }
-    }
-}
-
-impl v1::KeyValue {
-    /// The key, whether it is text or not.
-    pub fn raw_key(&self) -> &[u8] {
-        if self.key_bytes.is_empty() { self.key.as_bytes() } else { &self.key_bytes }
-    }
-
-    /// The value, whether it is text or not.
-    pub fn raw_value(&self) -> &[u8] {
-        if self.value_bytes.is_empty() { self.value.as_bytes() } else { &self.value_bytes }
     }
 }
 

@@ -10,9 +10,9 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::call::{Call, cluster_of, decode, header_of};
-use super::endpoint::in_words;
 use super::error::Failure;
 use super::{Client, Error, Pauses, v1};
+use lograft_net::wording::in_words;
 
 /// How long the first attempt of a write may take if it can be sent again. Each further one may take twice as long.
 ///

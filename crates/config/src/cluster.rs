@@ -56,6 +56,34 @@ pub fn advertised(text: &str) -> Result<HttpUrl, String> {
     Ok(url)
 }
 
+/// The most URLs at which peers reach a member. They try them in turn.
+pub const MAX_PEER_URLS: usize = 4;
+
+/// Checks a member's peer URLs by the same rules as the URLs that a node advertises. Returns them as nodes spell them.
+///
+/// # Errors
+/// A message that says what is wrong.
+pub fn check_peer_urls(of: &str, urls: &[String]) -> Result<Vec<String>, String> {
+    if urls.is_empty() {
+        let message =
+            format!("{of} has no peer URL: give one at which the other members reach it, http://HOST:PORT");
+        return Err(message);
+    }
+    if urls.len() > MAX_PEER_URLS {
+        let message = format!("{of} has {} peer URLs, the limit is {MAX_PEER_URLS}", urls.len());
+        return Err(message);
+    }
+    let mut spelled: Vec<String> = Vec::new();
+    for url in urls {
+        let url = advertised(url)?.to_string();
+        if spelled.contains(&url) {
+            return Err(format!("{url} is given twice for {of}"));
+        }
+        spelled.push(url);
+    }
+    Ok(spelled)
+}
+
 /// The setting that says how the others reach this node.
 pub(super) const ADVERTISE_PEER: &str = "initial-advertise-peer-urls";
 

@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::error::ConfigError;
 use super::settings::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
-use lograft_client::{parse_duration, parse_size};
+use super::{parse_duration, parse_size};
 
 /// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ impl Layers {
         };
         let file = match path.map(PathBuf::from) {
             None => None,
-            Some(path) => match lograft_client::file::read_to_string(&path) {
+            Some(path) => match lograft_types::file::read_to_string(&path) {
                 Ok(text) => Some((path, text)),
                 Err(source) => return Err(ConfigError::Unreadable { path, source }),
             },

@@ -23,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 mod cluster;
+mod duration;
 mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
@@ -32,15 +33,18 @@ mod limits;
 mod render;
 mod server;
 mod settings;
+mod size;
 
 #[cfg(test)]
 mod tests;
 
-pub use cluster::{advertised, check_name};
+pub use cluster::{MAX_PEER_URLS, advertised, check_name, check_peer_urls};
+pub use duration::parse_duration;
 pub use error::ConfigError;
 pub use identity::{NewIdentity, StoredIdentity};
 pub use layers::{Layers, Origin};
-pub use lograft_client::{HttpUrl, parse_duration};
+pub use lograft_types::HttpUrl;
 pub use render::render;
 pub use server::{LogFormat, LogLevel, PortTls, ServerConfig, Timings};
 pub use settings::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
+pub use size::parse_size;

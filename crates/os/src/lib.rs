@@ -29,6 +29,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+pub mod clock;
 pub mod file_system;
 pub mod host;
 mod mmap;

@@ -8,9 +8,12 @@
 
 #![forbid(unsafe_code)]
 
+pub mod file;
 pub mod level;
 pub mod marks;
 mod membership;
+pub mod token;
+mod url;
 
 use std::fmt;
 
@@ -21,6 +24,12 @@ pub use membership::{
     ConfiguredMember, Founder, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
     MemberChange, Membership, MembershipError,
 };
+pub use url::HttpUrl;
+
+/// The longest name of a lease, in bytes.
+///
+/// 128: the name of a lock, a host and a process.
+pub const MAX_LEASE_NAME_BYTES: usize = 128;
 
 /// A node of the cluster. Never 0 in a running node, and never reused for another data directory.
 ///

@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt;
-use lograft::client::net::{self, Duplex};
 use lograft::client::{Client, Options, TlsFiles, tls};
+use lograft::net::{self, Duplex};
 use lograft::proto::v1;
 use lograft::proto::v1::raft_client::RaftClient;
 use lograft_fuzzing::chance::Chance;

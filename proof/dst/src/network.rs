@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft::client::net::{self, Accept, Connection, Stream};
+use lograft::net::{self, Accept, Connection, Stream};
 use lograft_fuzzing::chance::Chance;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

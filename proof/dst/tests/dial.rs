@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
-use lograft::client::net::{Accept, Connection, Network, Resolver, Stream, simulate};
+use lograft::net::{Accept, Connection, Network, Resolver, Stream, simulate};
 use lograft_dst::simulation::Simulation;
 use lograft_dst::trace::{Lines, Trace};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

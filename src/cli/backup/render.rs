@@ -6,13 +6,13 @@ use lograft_storage::database::BackupStamp;
 use lograft_storage::inspect::Problem;
 use serde_json::{Value, json};
 
-use crate::backup::restore::RestoreReport;
-use crate::backup::verify::{FileFacts, FileFindings, Findings, LogFindings};
+use crate::cli::args::Format;
 use crate::cli::output::visible;
 use crate::cli::render::{line, table};
-use crate::proto::v1;
-use lograft_cli::args::Format;
-use lograft_client::json::id_text;
+use lograft_proto::json::id_text;
+use lograft_proto::v1;
+use lograft_server::backup::restore::RestoreReport;
+use lograft_server::backup::verify::{FileFacts, FileFindings, Findings, LogFindings};
 
 #[cfg(test)]
 mod tests;

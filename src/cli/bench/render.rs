@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::bench::{CheckReport, Part, Tally};
+use crate::cli::args::Format;
 use crate::cli::render::{line, table};
-use lograft_cli::args::Format;
+use lograft_bench::{CheckReport, Part, Tally};
 
 /// What was measured.
 #[derive(Clone, Debug, Default)]

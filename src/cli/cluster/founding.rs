@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::plan::{NodePlan, Plan};
-use crate::server;
+use lograft_server::server;
 use lograft_storage::{Directory, HostOs, Os, Standing};
 
 const RECORD_FILE: &str = "cluster.json";
@@ -150,7 +150,7 @@ mod tests {
     use lograft_storage::Meta;
 
     use super::*;
-    use lograft_cli::command_line::ClusterArgs;
+    use crate::cli::command_line::ClusterArgs;
 
     fn plan(dir: &Path) -> Plan {
         Plan::new(&ClusterArgs {

@@ -7,10 +7,10 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{self, MissedTickBehavior};
 
-use crate::client::{Client, Error, Options, TlsFiles};
-use crate::proto::v1;
+use lograft_client::{Client, Error, Options, TlsFiles};
+use lograft_proto::v1;
 
-use lograft_cli::events::{EventReporter, Observation};
+use crate::cli::events::{EventReporter, Observation};
 
 use super::child::Event;
 use super::plan::Plan;

@@ -9,10 +9,10 @@ use super::super::exit::one_line;
 use super::super::output::quoted;
 use super::super::serve;
 use super::founding::other_cluster;
-use crate::client::TlsFiles;
-use crate::config::ServerConfig;
-use lograft_cli::authority::{self, ADMIN, Authority, Pair};
-use lograft_cli::command_line::{Cli, ClusterArgs, Verb};
+use crate::cli::authority::{self, ADMIN, Authority, Pair};
+use crate::cli::command_line::{Cli, ClusterArgs, Verb};
+use lograft_client::TlsFiles;
+use lograft_config::ServerConfig;
 use lograft_storage::Directory;
 use lograft_types::Member;
 
@@ -296,7 +296,7 @@ mod tests {
             let arguments = [vec!["lograft".to_owned()], plan.arguments(node)].concat();
             let cli = Cli::try_parse_from(arguments).unwrap();
             let Verb::Serve(serve) = cli.verb else { panic!("a serve") };
-            let layers = crate::config::Layers::load(&serve.flags, &|_| None).unwrap();
+            let layers = lograft_config::Layers::load(&serve.flags, &|_| None).unwrap();
             let config = ServerConfig::from_layers(&layers).unwrap();
             assert_eq!(config.name, plan.nodes[node].name);
             assert!(!config.may_found(), "an empty directory founds nothing");

@@ -1,8 +1,8 @@
 //! Scripts read these lines and documents.
 
 use super::*;
-use crate::backup::verify::verify;
-use crate::scripted_node::database_file;
+use lograft_actor::testing::database_file;
+use lograft_server::backup::verify::verify;
 
 #[test]
 fn a_file_is_told_in_each_format_whole_or_damaged() {

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
 
 use super::*;
-use lograft_cli::command_line::ClusterArgs;
+use crate::cli::command_line::ClusterArgs;
 
 struct Kept {
     happened: mpsc::Receiver<Event>,

@@ -1,0 +1,144 @@
+//! Who is woken, and what they read then.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use lograft_kv::{ChangeBatch, Command, KeyRange, Position, Store};
+use lograft_types::{LogIndex, Term};
+
+use super::*;
+use crate::testing::{CLUSTER, NODE};
+
+fn header(revision: u64) -> Header {
+    Header { cluster: CLUSTER, node: NODE, term: Term::new(1), revision: Revision::new(revision) }
+}
+
+struct Bench {
+    store: Store,
+    feed: Arc<ChangeFeed>,
+}
+
+impl Bench {
+    fn new() -> Self {
+        Self { store: Store::new(), feed: Arc::new(ChangeFeed::new(header(1), &Limits::default())) }
+    }
+
+    fn set(&mut self, key: &'static str) {
+        let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::new());
+        let index = LogIndex::new(self.store.applied().get() + 1);
+        self.store.apply_command(index, &Command::Set { key, value, if_mod_revision: None });
+        self.publish();
+    }
+
+    fn publish(&mut self) {
+        self.feed.publish(header(self.store.revision().get()), None, None, self.store.take_changes());
+    }
+
+    fn watch(&self, range: KeyRange) -> Subscription {
+        let mut watch = {
+            let position = Position::at(self.feed.present().revision);
+            self.feed.subscribe(Watcher::new(range, position), Tenant::default()).unwrap()
+        };
+        assert_eq!(watch.read(100), Ok(WindowRead::Nothing));
+        watch
+    }
+}
+
+fn key(key: &'static str) -> KeyRange {
+    KeyRange::only(&Bytes::from_static(key.as_bytes()))
+}
+
+fn prefix(prefix: &'static str) -> KeyRange {
+    KeyRange::prefix(&Bytes::from_static(prefix.as_bytes()))
+}
+
+fn is_woken(watch: &Subscription) -> bool {
+    watch.woken().now_or_never().is_some()
+}
+
+fn revisions(watch: &mut Subscription) -> Vec<u64> {
+    match watch.read(100) {
+        Ok(WindowRead::ChangeBatch(ChangeBatch { changes, .. })) => {
+            changes.iter().map(|change| change.revision.get()).collect()
+        }
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_change_wakes_only_those_whom_it_concerns() {
+    let mut bench = Bench::new();
+    let mut watches =
+        [key("a"), key("ab"), prefix("a"), prefix("b"), prefix("")].map(|range| bench.watch(range));
+    bench.set("ab");
+    bench.set("ab");
+    assert_eq!(watches.each_ref().map(is_woken), [false, true, true, false, true]);
+    assert_eq!(revisions(&mut watches[1]), [2, 3]);
+    assert_eq!(watches.each_ref().map(is_woken), [false; 5], "each is woken once");
+}
+
+#[test]
+fn who_slept_for_long_is_not_behind_if_nothing_concerned_them() {
+    let mut bench = Bench::new();
+    let mut watch = bench.watch(key("a"));
+    let value = "x".repeat(500);
+    for _ in 0..Limits::default().watch_window_bytes / 1500 {
+        let command = Command::Set { key: "b".into(), value: value.clone().into(), if_mod_revision: None };
+        bench.store.apply_command(LogIndex::new(bench.store.applied().get() + 1), &command);
+        bench.publish();
+    }
+    assert!(bench.feed.start() > Revision::EMPTY_STORE, "the window has moved on");
+    bench.set("a");
+    assert!(is_woken(&watch));
+    assert_eq!(revisions(&mut watch), [bench.store.revision().get()]);
+}
+
+#[test]
+fn who_has_heard_of_later_revisions_sleeps_until_the_node_has_them() {
+    let mut bench = Bench::new();
+    let position = Position::parse("1-3").unwrap();
+    let mut watch = bench.feed.subscribe(Watcher::new(key("a"), position), Tenant::default()).unwrap();
+    assert_eq!(watch.read(100), Ok(WindowRead::Early(Revision::new(3))));
+    bench.set("a");
+    assert!(!is_woken(&watch));
+    bench.set("b");
+    assert!(is_woken(&watch), "though the last change does not concern it");
+    assert_eq!(watch.read(100), Ok(WindowRead::Behind));
+}
+
+#[test]
+fn a_new_map_wakes_everybody() {
+    let bench = Bench::new();
+    let mut watch = bench.watch(key("a"));
+    bench.feed.publish(header(9), None, Some(Revision::new(9)), Vec::new());
+    assert!(is_woken(&watch));
+    assert_eq!(watch.read(100), Ok(WindowRead::Behind), "something may have changed");
+}
+
+#[test]
+fn the_end_is_told_and_nobody_begins_after_it() {
+    let bench = Bench::new();
+    let mut watch = bench.watch(key("a"));
+    bench.feed.close();
+    assert!(is_woken(&watch));
+    assert_eq!(watch.read(100), Err(NoFeed::Closed));
+    let late =
+        bench.feed.subscribe(Watcher::new(key("a"), Position::at(Revision::new(1))), Tenant::default());
+    assert_eq!(late.map(drop), Err(NoFeed::Closed));
+}
+
+#[test]
+fn one_more_watch_than_allowed_is_refused_until_another_ends() {
+    let bench = Bench::new();
+    let begin =
+        |range| bench.feed.subscribe(Watcher::new(range, Position::at(Revision::new(1))), Tenant::default());
+    let mut watches: Vec<_> = (0..MAX_WATCHES).map(|_| begin(prefix("p")).unwrap()).collect();
+    assert_eq!(begin(key("a")).map(drop), Err(NoFeed::Full));
+    watches.pop();
+    drop(begin(key("a")).unwrap());
+    drop(begin(key("a")).unwrap());
+    assert_eq!(bench.feed.watches(), MAX_WATCHES - 1);
+    drop(watches);
+    let mut ranges = 0;
+    bench.feed.state().asleep.take_all(&mut |_| ranges += 1);
+    assert_eq!((bench.feed.watches(), ranges), (0, 0));
+}

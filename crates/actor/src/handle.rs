@@ -1,0 +1,393 @@
+//! How the API reaches the actor: a cheap handle that needs a permit for each request.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use lograft_node::limits::{KIB, Limits};
+use lograft_node::{ClientRequest, ClientResponse, ForwardRequest, ForwardResponse, RequestError, Status};
+use lograft_storage::database::{DatabaseError, SnapshotId};
+use lograft_types::NodeId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
+
+use super::slow_requests;
+use super::timeline::Batch;
+use crate::change_feed::ChangeFeed;
+use crate::metrics::{Metrics, Stage};
+use crate::tenants::{Pool, Share, Tenant};
+use crate::traces::Trace;
+
+/// Status requests, and reports of damage, that may be in the mailbox at a time. They have their own places there; more
+/// of them wait outside.
+const STATUS_PLACES: usize = 64;
+
+/// A cloneable handle to the node's actor.
+///
+/// # Invariants
+/// - The mailbox has a place for every permit and separate places for status requests, so a status request
+///   never causes another request to be refused.
+/// - A request in the mailbox holds a permit until it is answered. Without a free permit it is refused at
+///   once. [Tenants](crate::tenants) share the permits.
+/// - Every request is answered, at the latest when it times out or the actor ends.
+#[derive(Clone, Debug)]
+pub struct NodeHandle {
+    clients: mpsc::Sender<ClientMessage>,
+    requests: Arc<Pool>,
+    kibibytes: Arc<Pool>,
+    status_places: Arc<Semaphore>,
+    limits: Limits,
+    node: NodeId,
+    leaving: Arc<AtomicBool>,
+    feed: Arc<ChangeFeed>,
+    metrics: Arc<Metrics>,
+}
+
+/// On whose behalf a request is made, and how long it may wait. The default is a request of the node itself.
+#[derive(Clone, Debug, Default)]
+pub struct RequestOptions {
+    /// Whose share of the permits the request uses.
+    pub tenant: Tenant,
+    /// The longest wait for the response. The node's own request timeout applies in any case.
+    pub timeout: Option<Duration>,
+    /// The trace to which the stages of the request are added.
+    pub trace: Option<Trace>,
+}
+
+impl RequestOptions {
+    /// Options for a request of the node itself that waits at most `timeout`.
+    pub fn with_timeout(timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..Self::default() }
+    }
+}
+
+/// What the actor receives from the API and from peers' forwarded requests.
+#[derive(Debug)]
+pub enum ClientMessage {
+    /// A request from a client of this node.
+    Request(PendingRequest),
+    /// A request from a peer that takes this node for the leader. It must not be forwarded again.
+    Forward(PendingForward),
+    /// Asks for the node's status.
+    Status(StatusRequest),
+    /// A database file of this node is damaged.
+    FileDamaged(DamageReport),
+}
+
+/// An open client request, and where its response goes: to a handler in this process.
+#[derive(Debug)]
+pub struct PendingRequest {
+    pub(crate) request: ClientRequest,
+    pub(crate) timeout_ms: u64,
+    pub(crate) respond: Responder,
+    pub(crate) permit: Permit,
+    pub(crate) sent_at: Instant,
+    pub(crate) trace: Option<Trace>,
+}
+
+/// Sends the response to a client request.
+#[derive(Debug)]
+pub(crate) struct Responder(oneshot::Sender<Answer>);
+
+/// A response, and what took how long.
+#[derive(Debug)]
+struct Answer {
+    result: Result<ClientResponse, RequestError>,
+    sent_at: Instant,
+    /// Of a write that this node has committed as the leader.
+    batch: Option<Batch>,
+}
+
+impl Responder {
+    /// The caller may be gone; then the response is dropped.
+    pub(crate) fn send(self, result: Result<ClientResponse, RequestError>) {
+        self.send_with(result, Instant::now(), None);
+    }
+
+    /// The same with what is known about the time that it took.
+    pub(super) fn send_with(
+        self,
+        result: Result<ClientResponse, RequestError>,
+        sent_at: Instant,
+        batch: Option<Batch>,
+    ) {
+        drop(self.0.send(Answer { result, sent_at, batch }));
+    }
+}
+
+/// An open request of a peer, and where its response goes: to the stream that carried the request.
+#[derive(Debug)]
+pub struct PendingForward {
+    /// The request.
+    pub request: ForwardRequest,
+    /// How long it may wait.
+    pub timeout_ms: u64,
+    /// Where its response goes.
+    pub respond: ForwardResponder,
+    pub(crate) permit: Permit,
+}
+
+/// Sends the response to a forwarded request.
+#[derive(Debug)]
+pub struct ForwardResponder {
+    /// The peer's ID for its request.
+    id: u64,
+    /// Has capacity for a response to every request that may be open on the stream.
+    responses: mpsc::Sender<ForwardResult>,
+    pub(super) sent_at: Instant,
+    trace: Option<Trace>,
+}
+
+/// A request for the node's status.
+#[derive(Debug)]
+pub struct StatusRequest {
+    pub(crate) respond: oneshot::Sender<Status>,
+    _place: OwnedSemaphorePermit,
+}
+
+/// What was found when a database file was read for a client.
+#[derive(Debug)]
+pub struct DamageReport {
+    pub(crate) id: SnapshotId,
+    pub(crate) reason: String,
+    _place: OwnedSemaphorePermit,
+}
+
+/// Held while a request waits.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    request: Share,
+    _kibibytes: Share,
+}
+
+impl Permit {
+    /// Whose request it is.
+    pub(super) const fn tenant(&self) -> Tenant {
+        self.request.tenant()
+    }
+}
+
+/// The response to a forwarded request.
+#[derive(Debug)]
+pub struct ForwardResult {
+    /// The peer's ID for its request.
+    pub id: u64,
+    /// The response.
+    pub result: Result<ForwardResponse, RequestError>,
+}
+
+impl ForwardResponder {
+    /// The peer may be gone; then the response is dropped.
+    pub fn send(self, result: Result<ForwardResponse, RequestError>, batch: Option<&Batch>) {
+        if let Some(trace) = &self.trace {
+            if let Some(batch) = batch {
+                batch.add_to(trace, self.sent_at, Instant::now());
+            }
+            trace.end(if result.is_ok() { "OK" } else { "ERROR" });
+        }
+        drop(self.responses.try_send(ForwardResult { id: self.id, result }));
+    }
+}
+
+impl NodeHandle {
+    /// Creates a handle, and the receiving end for the actor.
+    pub fn new(
+        node: NodeId,
+        limits: Limits,
+        feed: Arc<ChangeFeed>,
+        metrics: Arc<Metrics>,
+    ) -> (Self, mpsc::Receiver<ClientMessage>) {
+        let (clients, mailbox) = mpsc::channel(Pool::size(limits.max_pending_requests) + STATUS_PLACES);
+        let handle = Self {
+            clients,
+            requests: Pool::new(limits.max_pending_requests),
+            kibibytes: Pool::new(limits.max_pending_bytes / KIB),
+            status_places: Arc::new(Semaphore::new(STATUS_PLACES)),
+            limits,
+            node,
+            leaving: Arc::default(),
+            feed,
+            metrics,
+        };
+        (handle, mailbox)
+    }
+
+    /// The node's limits, for the checks of the API.
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The node's ID.
+    pub fn node(&self) -> NodeId {
+        self.node
+    }
+
+    pub(super) fn leaving(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.leaving)
+    }
+
+    /// What this node measures.
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.metrics
+    }
+
+    /// What has changed in the node's map.
+    pub fn feed(&self) -> &Arc<ChangeFeed> {
+        &self.feed
+    }
+
+    /// Whether the node is about to stop: it still serves, but new clients should use another node.
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
+    /// Sends a request to the node and waits for the response, at most for the timeout in `options` or the node's own
+    /// request timeout, whichever is less. The request is submitted when the future is first polled.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Without a free permit, [`RequestError::Overloaded`] is returned at once.
+    pub fn request(
+        &self,
+        request: ClientRequest,
+        options: RequestOptions,
+    ) -> impl Future<Output = Result<ClientResponse, RequestError>> {
+        let RequestOptions { tenant, timeout, trace } = options;
+        let (timeout_ms, is_write) = (self.timeout_ms(timeout), matches!(request, ClientRequest::Write(_)));
+        let method = slow_requests::method_name(&request);
+        // An `async fn` would hold the request twice: see `docs/decisions/write-path.md`.
+        async move {
+            let sent_at = Instant::now();
+            let response = self.submit(request, tenant, timeout_ms, sent_at, trace.clone())?;
+            match response.await {
+                Ok(answer) => self.measured(answer, method, sent_at, is_write, trace),
+                // The actor answers every request before it ends, so only a panic can drop one.
+                Err(_) if is_write => {
+                    Err(RequestError::UnknownOutcome { reason: "the node stopped".to_owned() })
+                }
+                Err(_) => Err(RequestError::ShuttingDown),
+            }
+        }
+    }
+
+    /// Puts a request into the mailbox.
+    fn submit(
+        &self,
+        request: ClientRequest,
+        tenant: Tenant,
+        timeout_ms: u64,
+        sent_at: Instant,
+        trace: Option<Trace>,
+    ) -> Result<oneshot::Receiver<Answer>, RequestError> {
+        let permit = self.permit(tenant, request.size_bytes())?;
+        let (respond, response) = oneshot::channel();
+        let respond = Responder(respond);
+        self.send(ClientMessage::Request(PendingRequest {
+            request,
+            timeout_ms,
+            respond,
+            permit,
+            sent_at,
+            trace,
+        }))?;
+        Ok(response)
+    }
+
+    /// Notes how long an answer took, and returns its result.
+    fn measured(
+        &self,
+        answer: Answer,
+        method: &str,
+        sent_at: Instant,
+        is_write: bool,
+        trace: Option<Trace>,
+    ) -> Result<ClientResponse, RequestError> {
+        let Answer { result, sent_at: answered_at, batch } = answer;
+        let now = Instant::now();
+        let waited = now.saturating_duration_since(answered_at);
+        self.metrics.took(Stage::Answer, waited);
+        // The actor logs the earlier stages.
+        self.metrics.if_slow(waited, is_write, |others| {
+            slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
+        });
+        if let Some(trace) = trace {
+            if let Some(batch) = batch {
+                batch.add_to(&trace, sent_at, answered_at);
+            }
+            trace.add("answer", answered_at, now, None);
+        }
+        result
+    }
+
+    /// Submits a forwarded request of this tenant. The response goes to `responses`, which must have capacity for it.
+    /// `traceparent`: the trace that it belongs to; may be empty.
+    ///
+    /// # Errors
+    /// [`RequestError`] if the request was refused at once; then nothing goes to `responses`.
+    pub fn forwarded(
+        &self,
+        id: u64,
+        tenant: Tenant,
+        request: ForwardRequest,
+        timeout: Duration,
+        responses: mpsc::Sender<ForwardResult>,
+        traceparent: &str,
+    ) -> Result<(), RequestError> {
+        let permit = self.permit(tenant, request.size_bytes())?;
+        let trace = self.metrics.traces().filter(|_| !traceparent.is_empty());
+        let trace = trace.and_then(|traces| traces.begin("Raft/Forward", Some(traceparent)));
+        let respond = ForwardResponder { id, responses, sent_at: Instant::now(), trace };
+        let timeout_ms = self.timeout_ms(Some(timeout));
+        self.send(ClientMessage::Forward(PendingForward { request, timeout_ms, respond, permit }))
+    }
+
+    /// The node's status.
+    ///
+    /// # Errors
+    /// [`RequestError::ShuttingDown`] once the actor has ended.
+    pub async fn status(&self) -> Result<Status, RequestError> {
+        let place = Arc::clone(&self.status_places).acquire_owned().await;
+        let place = place.map_err(|_| RequestError::ShuttingDown)?;
+        let (respond, status) = oneshot::channel();
+        let message = ClientMessage::Status(StatusRequest { respond, _place: place });
+        self.clients.send(message).await.map_err(|_| RequestError::ShuttingDown)?;
+        status.await.map_err(|_| RequestError::ShuttingDown)
+    }
+
+    /// Reports that a database file of this node is damaged. Requests that follow find it replaced, or wait for that.
+    ///
+    /// # Errors
+    /// [`RequestError::ShuttingDown`] once the actor has ended.
+    pub async fn file_damaged(&self, id: SnapshotId, error: &DatabaseError) -> Result<(), RequestError> {
+        let place = Arc::clone(&self.status_places).acquire_owned().await;
+        let place = place.map_err(|_| RequestError::ShuttingDown)?;
+        let report = DamageReport { id, reason: error.to_string(), _place: place };
+        self.clients.send(ClientMessage::FileDamaged(report)).await.map_err(|_| RequestError::ShuttingDown)
+    }
+
+    fn send(&self, message: ClientMessage) -> Result<(), RequestError> {
+        self.clients.try_send(message).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => self.overloaded_requests(),
+            mpsc::error::TrySendError::Closed(_) => RequestError::ShuttingDown,
+        })
+    }
+
+    fn permit(&self, tenant: Tenant, size_bytes: usize) -> Result<Permit, RequestError> {
+        // A node with higher limits may forward a request that exceeds this node's whole budget. Such a request waits
+        // alone.
+        let kibibytes = size_bytes.div_ceil(KIB).clamp(1, self.limits.max_pending_bytes / KIB);
+        let one = self.requests.take(tenant, 1).ok_or_else(|| self.overloaded_requests())?;
+        let too_many =
+            RequestError::Overloaded { what: "max-pending-bytes", limit: self.limits.max_pending_bytes };
+        let kibibytes = self.kibibytes.take(tenant, kibibytes).ok_or(too_many)?;
+        Ok(Permit { request: one, _kibibytes: kibibytes })
+    }
+
+    fn overloaded_requests(&self) -> RequestError {
+        RequestError::Overloaded { what: "max-pending-requests", limit: self.limits.max_pending_requests }
+    }
+
+    fn timeout_ms(&self, asked: Option<Duration>) -> u64 {
+        let bound = self.limits.request_timeout_ms;
+        asked.map_or(bound, |asked| u64::try_from(asked.as_millis()).unwrap_or(u64::MAX).min(bound))
+    }
+}

@@ -1,0 +1,677 @@
+//! The actor: the one task that owns the [`Node`]. Everything that changes state reaches it over a channel.
+//!
+//! It drains its lanes in a fixed order: log reports, peers, entries read back, time, clients. Only clients need
+//! permits: the other lanes are bounded by construction, and a full mailbox must not delay the acknowledgements that
+//! empty it. Everything waiting goes into one turn of the node.
+//!
+//! Results from other threads, such as entries read back and database files, have a lane of their own.
+//!
+//! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
+//! The node decides which links exist (`outlets`).
+//!
+//! The longest way of a write leads through a follower's disk, so that comes first. A follower hands new entries to its log
+//! before it applies older ones. A leader lets its links send them before it wakes its own log thread, which may take the
+//! processor.
+
+#![forbid(unsafe_code)]
+
+mod activity;
+pub mod change_feed;
+mod clock;
+mod handle;
+mod log_outbox;
+pub mod metrics;
+mod outbox;
+mod outlets;
+mod peers;
+pub mod rate_limited_log;
+pub mod sanitize;
+pub mod shared_answer;
+mod slow_requests;
+pub mod snapshot_files;
+pub mod tasks;
+pub mod tenants;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod timeline;
+mod tokens;
+pub mod traces;
+
+use std::collections::BTreeMap;
+use std::mem::take;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::time::Instant;
+use tracing::{debug, info};
+
+use clock::Clock;
+use handle::{DamageReport, PendingRequest, StatusRequest};
+use log_outbox::LogOutbox;
+use lograft_node::{
+    ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
+    Load, Node, NodeConfig, PeerResponse, PeerResult, Refusal, RequestError, ResponseBody, StartState,
+    Transfer,
+};
+use lograft_raft::ReplyTo;
+use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
+use lograft_types::{Identity, LogIndex, NodeId};
+use outlets::Outlets;
+use peers::{PEER_LANE, PeerStream, PendingCall};
+use slow_requests::{SlowRequests, Timing};
+use timeline::Timeline;
+use tokens::{OpenForward, OpenRequest, Tokens};
+
+pub use activity::Activity;
+pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, RequestOptions};
+pub use outbox::{Outbox, Parcel};
+pub use outlets::PeerOutlets;
+pub use peers::{ActorGone, PeerEvent, PeerHandle};
+
+use crate::change_feed::ChangeFeed;
+use crate::metrics::{Metrics, Stage};
+use crate::snapshot_files::SnapshotFiles;
+use crate::tasks::{blocking, spawn};
+use crate::traces::Trace;
+
+/// The length of the core's tick.
+pub const TICK_MS: u64 = 10;
+
+/// The longest that a stopping node keeps running to answer open requests.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
+
+/// How many results from other threads may wait for the actor. Few such jobs run at a time.
+const CHORES: usize = 16;
+
+/// The free space of the disk is measured every this many ticks: once a second.
+const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
+
+/// The opened contents of a node's disk.
+#[derive(Debug)]
+pub struct OpenedDisk {
+    /// Where its database files are.
+    pub files: SnapshotFiles,
+    /// The state from the newest database file.
+    pub database: StartState,
+    /// What the log held.
+    pub recovered: RecoveredLog,
+    /// The thread that writes the log.
+    pub log: LogThread,
+    /// Reads entries back.
+    pub reader: LogReader<HostOs>,
+}
+
+/// Why an actor ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ActorEnd {
+    /// It was asked to stop. Every open request was answered, and the log is flushed.
+    ShutDown,
+    /// The node was removed from its cluster, by the configuration of this entry. Every open request was answered, and the
+    /// log is flushed.
+    Removed(LogIndex),
+    /// The node must not go on. The process should end at once and touch nothing.
+    Halted(HaltReason),
+}
+
+/// The actor. See the [crate].
+#[derive(Debug)]
+pub struct Actor {
+    identity: Identity,
+    node: Node,
+    tick: Duration,
+    log: LogOutbox,
+    reader: LogReader<HostOs>,
+    reports: watch::Receiver<LogReport>,
+    peers: mpsc::Receiver<PeerEvent>,
+    /// Results from other threads.
+    chores: mpsc::Receiver<Event>,
+    chores_done: mpsc::Sender<Event>,
+    files: SnapshotFiles,
+    /// The ticks until the free space of the disk is measured again.
+    space_due_in: u32,
+    clients: mpsc::Receiver<ClientMessage>,
+    /// Shared with the handles: the node is about to stop.
+    leaving: Arc<AtomicBool>,
+    /// Shared with the handles: what has changed in the map.
+    feed: Arc<ChangeFeed>,
+    outlets: Outlets,
+    /// Shared with the links.
+    leads: watch::Sender<bool>,
+    /// Shared with the leader's stream of appends.
+    has_clients: Arc<AtomicBool>,
+    requests: Tokens<OpenRequest>,
+    forwards: Tokens<OpenForward>,
+    streams: BTreeMap<ReplyTo, PeerStream>,
+    calls: BTreeMap<ReplyTo, PendingCall>,
+    status_requests: Vec<StatusRequest>,
+    /// Events from the actor itself for the next turn of the node.
+    own_events: Vec<Event>,
+    /// The node wants another turn even if nothing happens.
+    unfinished: bool,
+    /// The node was removed, by the configuration of this entry.
+    removed: Option<LogIndex>,
+    metrics: Arc<Metrics>,
+    timeline: Timeline,
+    slow: SlowRequests,
+    /// The number of the present turn.
+    turn: u64,
+    /// The leader that was counted last.
+    leader: Option<NodeId>,
+}
+
+/// The input of one turn.
+#[derive(Debug, Default)]
+struct Turn {
+    events: Vec<Event>,
+    /// The bytes of these events count as waiting until the node has taken them.
+    weights: Vec<OwnedSemaphorePermit>,
+    /// The peers to which links have broken.
+    lost_links: Vec<NodeId>,
+    /// When the requests were sent that the node takes now.
+    sent_at: Vec<Instant>,
+}
+
+impl Actor {
+    /// Creates an actor for a node whose log is open, and the handles to reach it. Nothing runs yet.
+    ///
+    /// The receiver yields each peer that the node names, so that it can be linked.
+    pub fn new(
+        config: NodeConfig,
+        disk: OpenedDisk,
+        reports: watch::Receiver<LogReport>,
+        metrics: Arc<Metrics>,
+    ) -> (Self, NodeHandle, PeerHandle, mpsc::UnboundedReceiver<PeerOutlets>) {
+        let OpenedDisk { files, database, recovered, log, reader } = disk;
+        let identity = config.identity;
+        let tick = Duration::from_millis(config.tick_ms);
+        let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
+        let (outlets, begins) = Outlets::new(config.limits, peer_handle.known());
+        let limits = config.limits;
+        let report = reports.borrow().clone();
+        let node = Node::new(config, database, recovered, &report);
+        let feed = Arc::new(ChangeFeed::new(node.present(), &limits));
+        // Nobody may be served before the rights are known.
+        feed.publish(node.present(), node.store().guard(), None, Vec::new());
+        let (handle, clients) =
+            NodeHandle::new(identity.node, limits, Arc::clone(&feed), Arc::clone(&metrics));
+        let (chores_done, chores) = mpsc::channel(CHORES);
+        let actor = Self {
+            identity,
+            node,
+            tick,
+            log: LogOutbox::new(log),
+            reader,
+            reports,
+            peers,
+            chores,
+            chores_done,
+            files,
+            space_due_in: SPACE_TICKS,
+            clients,
+            leaving: handle.leaving(),
+            feed,
+            outlets,
+            leads: peer_handle.leads().clone(),
+            has_clients: Arc::clone(peer_handle.has_clients()),
+            requests: Tokens::default(),
+            forwards: Tokens::default(),
+            streams: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            status_requests: Vec::new(),
+            own_events: Vec::new(),
+            unfinished: false,
+            removed: None,
+            timeline: Timeline::new(Arc::clone(&metrics)),
+            slow: SlowRequests::new(Arc::clone(&metrics)),
+            metrics,
+            turn: 0,
+            leader: None,
+        };
+        (actor, handle, peer_handle, begins)
+    }
+
+    /// Runs until `stop` completes, or until the node must not go on.
+    pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
+        let mut stop = std::pin::pin!(stop);
+        let mut clock = Clock::new(self.tick);
+        while self.removed.is_none() {
+            tokio::select! {
+                biased;
+                () = &mut stop => break,
+                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt) },
+            }
+        }
+        // Those who watch go on at another node.
+        self.feed.close();
+        // A node that was removed does not lead.
+        if self.removed.is_none()
+            && let Some(halt) = self.hand_over(&mut clock).await
+        {
+            return self.halt(halt);
+        }
+        self.clients.close();
+        let grace = tokio::time::sleep(SHUTDOWN_GRACE);
+        let mut grace = std::pin::pin!(grace);
+        while !self.requests.is_empty() || !self.forwards.is_empty() || !self.clients.is_empty() {
+            tokio::select! {
+                biased;
+                () = &mut grace => break,
+                ended = self.next_turn(&mut clock) => if let Some(halt) = ended { return self.halt(halt) },
+            }
+        }
+        let last = self.node.shut_down();
+        self.carry_out(last, Instant::now());
+        let Self { log, reports, removed, .. } = self;
+        blocking(move || log.shutdown()).await;
+        match HaltReason::of_log(&reports.borrow()) {
+            None => removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed),
+            Some(reason) => ActorEnd::Halted(reason),
+        }
+    }
+
+    /// Hands leadership to another node, if there is one, before this node stops. Until then this node serves its
+    /// clients, but reports that it is not ready. The core gives up after an election timeout.
+    async fn hand_over(&mut self, clock: &mut Clock) -> Option<HaltReason> {
+        self.leaving.store(true, Ordering::Relaxed);
+        self.own_events.push(Event::Leaving);
+        loop {
+            let ended = self.next_turn(clock).await;
+            if ended.is_some() || !self.node.is_handing_over() {
+                return ended;
+            }
+        }
+    }
+
+    /// Waits until something has happened, and takes one turn with everything that is waiting.
+    ///
+    /// Cancel safe: nothing is taken from anywhere before the last await.
+    async fn next_turn(&mut self, clock: &mut Clock) -> Option<HaltReason> {
+        if self.unfinished || self.log.holds_writes() {
+            // Lets the links and the ports run in between.
+            tokio::task::yield_now().await;
+            self.log.release();
+        }
+        let mut turn = Turn { events: take(&mut self.own_events), ..Turn::default() };
+        if turn.events.is_empty() && !self.unfinished {
+            tokio::select! {
+                biased;
+                changed = self.reports.changed() => match changed {
+                    Ok(()) => self.take_report(&mut turn),
+                    Err(_) => return Some(HaltReason::LogFailed("its thread has ended".to_owned())),
+                },
+                Some(input) = self.peers.recv() => self.on_peer(input, &mut turn),
+                Some(event) = self.chores.recv() => turn.events.push(event),
+                () = clock.tick() => {}
+                Some(message) = self.clients.recv() => self.on_client(message, &mut turn),
+            }
+        }
+        self.drain(&mut turn, clock);
+        let Turn { events, weights, lost_links, sent_at } = turn;
+        let began = Instant::now();
+        for sent_at in sent_at {
+            self.metrics.took(Stage::Mailbox, began.saturating_duration_since(sent_at));
+        }
+        let mut effects = self.node.begin_turn(events);
+        let appended = effects.writes.iter().filter_map(|write| write.entries.last()).next_back();
+        let appended = appended.map(|entry| entry.id.index);
+        if effects.messages.is_empty() && effects.halt.is_none() {
+            self.log.hold(&mut effects.writes);
+            self.log.release();
+        }
+        self.node.end_turn(&mut effects);
+        drop(weights);
+        let now = Instant::now();
+        self.measure(appended, began, now);
+        for peer in lost_links {
+            self.outlets.remember(peer, self.node.watermark_of(peer));
+        }
+        if effects.halt.is_some() {
+            return effects.halt;
+        }
+        self.unfinished = effects.unfinished;
+        self.removed = self.removed.or(effects.removed);
+        self.carry_out(effects, now);
+        self.turn += 1;
+        for request in self.status_requests.drain(..) {
+            // The caller may be gone.
+            let _ = request.respond.send(self.node.status());
+        }
+        None
+    }
+
+    /// Notes when the writes of this node reach the next stage, if it leads. `appended`: the last entry of this turn.
+    fn measure(&mut self, appended: Option<LogIndex>, began: Instant, now: Instant) {
+        let raft = self.node.raft();
+        self.slow.set_leader(raft.leader(), began);
+        if let Some(leader) = raft.leader().filter(|leader| self.leader != Some(*leader)) {
+            self.leader = Some(leader);
+            self.metrics.leader_changes.inc();
+        }
+        if !raft.is_leader() {
+            return self.timeline.forget();
+        }
+        if let Some(last) = appended {
+            self.timeline.leaves(self.turn, last, now);
+        }
+        self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
+    }
+
+    /// Takes everything that waits, in the order of the lanes. A lane that fills as fast as it is drained
+    /// must not hold up those after it, time least of all.
+    fn drain(&mut self, turn: &mut Turn, clock: &mut Clock) {
+        if self.reports.has_changed().unwrap_or(false) {
+            self.take_report(turn);
+        }
+        for _ in 0..PEER_LANE {
+            let Ok(input) = self.peers.try_recv() else { break };
+            self.on_peer(input, turn);
+        }
+        while let Ok(event) = self.chores.try_recv() {
+            turn.events.push(event);
+        }
+        let before_clients = turn.events.len();
+        turn.events.reserve(self.clients.len() + 1);
+        // Bounded by the permits, which are released with the responses, after this turn at the earliest.
+        while let Ok(message) = self.clients.try_recv() {
+            self.on_client(message, turn);
+        }
+        // After the peers' messages: the node must see the leader's heartbeats before it counts the time without them.
+        // Before the clients' requests: their time begins now. It is measured last, so that no holder of a lease has sent
+        // its keep-alive later than the node believes.
+        let ticks = clock.passed();
+        if ticks > 0 {
+            let active = self.streams.values().filter(|stream| stream.activity.take());
+            let heard = active.filter_map(|stream| stream.from).map(|from| Event::Heard { from });
+            turn.events.splice(before_clients..before_clients, heard.chain([Event::Ticks(ticks)]));
+            self.outlets.tick();
+            self.space_due_in = self.space_due_in.saturating_sub(ticks);
+            if self.space_due_in == 0 {
+                self.space_due_in = SPACE_TICKS;
+                self.measure_space();
+            }
+        }
+    }
+
+    fn take_report(&mut self, turn: &mut Turn) {
+        turn.events.push(Event::Log(self.reports.borrow_and_update().clone()));
+    }
+
+    fn on_client(&mut self, message: ClientMessage, turn: &mut Turn) {
+        match message {
+            ClientMessage::Request(PendingRequest {
+                request,
+                timeout_ms,
+                respond,
+                permit,
+                sent_at,
+                trace,
+            }) => {
+                let timing = Timing::client(&request, sent_at);
+                let open = OpenRequest { respond, permit, turn: self.turn, timing, trace };
+                let token = ClientToken(self.requests.insert(open));
+                turn.sent_at.push(sent_at);
+                turn.events.push(Event::Client { token, request, timeout_ms });
+            }
+            ClientMessage::Forward(PendingForward { request, timeout_ms, respond, permit }) => {
+                let timing = Timing::forwarded(&request, respond.sent_at);
+                let open = OpenForward { respond, _permit: permit, turn: self.turn, timing };
+                let token = ForwardToken(self.forwards.insert(open));
+                turn.events.push(Event::Forwarded { token, request, timeout_ms });
+            }
+            ClientMessage::Status(request) => self.status_requests.push(request),
+            ClientMessage::FileDamaged(DamageReport { id, reason, .. }) => {
+                turn.events.push(Event::FileDamaged { id, reason });
+            }
+        }
+    }
+
+    fn on_peer(&mut self, input: PeerEvent, turn: &mut Turn) {
+        match input {
+            PeerEvent::StreamOpened { reply_to, stream } => {
+                self.streams.insert(reply_to, stream);
+            }
+            PeerEvent::StreamEnded { reply_to, in_order } => {
+                // Only a stream of appends has responses. Pulses alone may fail while the leader is well.
+                let ended = self.streams.remove(&reply_to).filter(|stream| stream.responses.is_some());
+                if let Some(from) = ended.and_then(|stream| stream.from).filter(|_| !in_order) {
+                    self.on_stream_broken(from, reply_to, turn);
+                }
+            }
+            PeerEvent::Append { envelope, reply_to, request, weight } => {
+                turn.weights.push(weight);
+                if let Some(stream) = self.streams.get_mut(&reply_to)
+                    && envelope.check(self.identity).is_ok()
+                {
+                    stream.from = Some(envelope.from);
+                }
+                turn.events.push(Event::PeerRequest { envelope, reply_to, request });
+            }
+            PeerEvent::Call { envelope, reply_to, request, waiting } => {
+                self.calls.insert(reply_to, waiting);
+                turn.events.push(Event::PeerRequest { envelope, reply_to, request });
+            }
+            PeerEvent::Meeting { from, introduction, heard, respond } => {
+                let met = self.node.meet(from, &introduction, &heard);
+                match &met {
+                    Ok(_) => turn.events.push(Event::Handshake { from, introduction, watermark: heard }),
+                    Err(Refusal::RunsTwice { .. }) => {
+                        turn.events.push(Event::CopyRefused { from, introduction });
+                    }
+                    Err(_) => {}
+                }
+                // The caller may be gone.
+                let _ = respond.send(met);
+            }
+            PeerEvent::Removal { node, added_index, respond } => {
+                let _ = respond.send(self.node.removal_of(node, added_index));
+            }
+            PeerEvent::Event(event) => {
+                if let Event::LinkLost { to } = event {
+                    turn.lost_links.push(to);
+                } else if let Event::ForwardDone { id, result: Ok(_) } = event
+                    && let Some(token) = self.node.forwarding_client(id)
+                    && let Some(request) = self.requests.get_mut(token.0)
+                {
+                    request.timing.leader_done_at = Some(Instant::now());
+                }
+                turn.events.push(event);
+            }
+        }
+    }
+
+    /// Reports a broken stream of appends, unless the peer has opened another one since.
+    fn on_stream_broken(&self, from: NodeId, ended: ReplyTo, turn: &mut Turn) {
+        let others = || self.streams.iter().filter(|(_, stream)| stream.from == Some(from));
+        if !others().any(|(id, stream)| *id > ended && stream.responses.is_some()) {
+            debug!(peer = %from, "the peer's stream of appends broke");
+            // Bytes from before the break are no sign of life.
+            others().for_each(|(_, stream)| _ = stream.activity.take());
+            turn.events.push(Event::StreamLost { from });
+        }
+    }
+
+    fn carry_out(&mut self, mut effects: Effects, now: Instant) {
+        // First, because this turn's messages may go to a new peer.
+        if let Some(peers) = effects.peers.take() {
+            let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
+            self.outlets.set(peers);
+            for peer in ids {
+                self.outlets.remember(peer, self.node.watermark_of(peer));
+            }
+        }
+        let leads = self.node.raft().is_leader();
+        self.leads.send_if_modified(|known| std::mem::replace(known, leads) != leads);
+        self.has_clients.store(!self.requests.is_empty() || self.feed.watches() > 0, Ordering::Relaxed);
+        self.log.hold(&mut effects.writes);
+        if let Some(bytes) = effects.wanted_credit_bytes {
+            self.log.release().want_credit(bytes);
+        }
+        for (to, message) in take(&mut effects.messages) {
+            self.outlets.push(to, message);
+        }
+        for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
+            self.respond_to_peer(reply_to, result);
+        }
+        // Before the responses: whoever has an answer finds its change here.
+        self.feed.publish(
+            self.node.present(),
+            self.node.store().guard(),
+            effects.replaced.take(),
+            take(&mut effects.changes),
+        );
+        for (token, result) in take(&mut effects.client_responses) {
+            let request = self.requests.remove(token.0).expect("the node answers each token once");
+            let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
+            let batch = if is_write { self.timeline.of(request.turn).cloned() } else { None };
+            self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
+            // Its request is executed even if the caller is gone.
+            request.respond.send_with(result, now, batch);
+        }
+        for (token, result) in take(&mut effects.forward_responses) {
+            let request = self.forwards.remove(token.0).expect("the node answers each token once");
+            let is_write = matches!(result, Ok(ForwardResponse::Applied { .. }));
+            let batch = self.timeline.of(request.turn).filter(|_| is_write);
+            self.slow.finish(&request.timing, batch, &self.node, now);
+            request.respond.send(result, batch);
+        }
+        for mut forward in take(&mut effects.forwards) {
+            let id = forward.id;
+            if let Some(client) = forward.client.and_then(|token| self.requests.get_mut(token.0)) {
+                forward.traceparent = client.trace.as_ref().map(Trace::traceparent);
+                forward.tenant = client.permit.tenant().get();
+            }
+            if self.outlets.push_forward(forward).is_err() {
+                self.own_events.push(Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });
+            }
+        }
+        for transfer in take(&mut effects.transfers) {
+            if let Err(Transfer { to, term, .. }) = self.outlets.send_file(transfer) {
+                self.own_events.push(Event::TransferFailed { to, term });
+            }
+        }
+        self.start_chores(effects, now);
+    }
+
+    /// Hands what waits for the disk, or takes long, to other threads.
+    fn start_chores(&mut self, effects: Effects, now: Instant) {
+        if let Some(load) = effects.load {
+            self.load(load);
+        }
+        if let Some(committed) = effects.committed {
+            self.log.release().commit(committed);
+        }
+        if let Some(through) = effects.compact {
+            self.log.release().compact(through);
+        }
+        if let Some(order) = effects.snapshot {
+            let (done, metrics) = (self.chores_done.clone(), Arc::clone(&self.metrics));
+            let written = self.files.write(order);
+            spawn(async move {
+                let result = written.await;
+                metrics.snapshot_seconds.observe(now.elapsed().as_secs_f64());
+                // The actor may be gone.
+                drop(done.send(Event::SnapshotWritten(result)).await);
+            });
+        }
+        if let Some(entry) = effects.long_entry {
+            self.chore(move || Some(Event::Applied(entry.apply())));
+        }
+        if let Some(id) = effects.load_database {
+            let files = self.files.clone();
+            self.chore(move || Some(Event::DatabaseLoaded { id, store: files.load(id).map(Box::new) }));
+        }
+        if let Some(indexes) = effects.kept_files {
+            let files = self.files.clone();
+            self.chore(move || {
+                files.keep(&indexes);
+                None
+            });
+        }
+        if let Some(store) = effects.discarded {
+            self.chore(move || {
+                drop(store);
+                None
+            });
+        }
+    }
+
+    /// Measures the free space of the disk on another thread, because a failing disk may not answer.
+    fn measure_space(&self) {
+        let files = self.files.clone();
+        self.chore(move || {
+            let free_bytes = files.free_bytes()?;
+            Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
+        });
+    }
+
+    /// Runs `work` on a thread that may block, and passes the resulting event to the node.
+    fn chore(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
+        let done = self.chores_done.clone();
+        spawn(async move {
+            if let Some(event) = blocking(work).await {
+                // The actor may be gone.
+                drop(done.send(event).await);
+            }
+        });
+    }
+
+    fn respond_to_peer(&mut self, reply_to: ReplyTo, result: PeerResult) {
+        if let Some(call) = self.calls.remove(&reply_to) {
+            // The caller may be gone.
+            let _ = call.respond.send(result);
+        } else if let Some(responses) =
+            self.streams.get(&reply_to).and_then(|stream| stream.responses.as_ref()?.upgrade())
+            && responses.try_send(result).is_err()
+        {
+            // The stream is ending; the event for that is on its way to this actor.
+            debug!(?reply_to, "dropped a response: its stream has ended");
+        }
+    }
+
+    /// Reads entries back on a thread that may block.
+    fn load(&self, load: Load) {
+        let reader = self.reader.clone();
+        let done = self.chores_done.clone();
+        let reading = tokio::spawn(blocking(move || {
+            reader.read(load.first, load.last, load.max_bytes).map_err(|error| error.to_string())
+        }));
+        spawn(async move {
+            // Always send a result: without one, the node would never apply another entry.
+            let entries = reading.await.unwrap_or_else(|panic| Err(panic.to_string()));
+            // The actor may be gone.
+            drop(done.send(Event::Loaded { entries }).await);
+        });
+    }
+
+    /// The node must not go on. Answers each open request with what is certain about it, and leaves the log as it is.
+    fn halt(mut self, halt: HaltReason) -> ActorEnd {
+        info!(waiting = self.requests.len() + self.forwards.len(), "the node halts");
+        let unknown = RequestError::UnknownOutcome { reason: format!("the node had to stop: {halt}") };
+        for request in self.requests.into_values() {
+            request.respond.send(Err(unknown.clone()));
+        }
+        for request in self.forwards.into_values() {
+            request.respond.send(Err(unknown.clone()), None);
+        }
+        self.clients.close();
+        while let Ok(message) = self.clients.try_recv() {
+            match message {
+                ClientMessage::Request(pending) => {
+                    pending.respond.send(Err(RequestError::ShuttingDown));
+                }
+                ClientMessage::Forward(pending) => {
+                    pending.respond.send(Err(RequestError::ShuttingDown), None)
+                }
+                // Dropping it ends the caller's wait with an error.
+                ClientMessage::Status(_) => {}
+                // The next start finds the damage.
+                ClientMessage::FileDamaged(_) => {}
+            }
+        }
+        ActorEnd::Halted(halt)
+    }
+}

@@ -1,0 +1,373 @@
+//! What a node measures: for Prometheus, and the latencies in its status.
+//!
+//! Counters and histograms rise as things happen. What the node knows anyway is read when somebody asks. No name and no
+//! label ever holds anything that a client has chosen.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use lograft_node::{MemberStatus, Status};
+use lograft_os::process;
+use prometheus::core::Metric as _;
+
+use crate::rate_limited_log::RateLimitedLog;
+use crate::traces::Traces;
+use prometheus::{
+    Counter, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge,
+    IntGaugeVec, Opts, PullingGauge, Registry, TextEncoder,
+};
+
+/// Upper bounds from 25 µs on, each twice as large as the one before: the last is 13 s.
+const BUCKETS: (f64, f64, usize) = (0.000_025, 2.0, 20);
+
+/// How long measurements count as the latest, at least.
+const RECENT: Duration = Duration::from_secs(30);
+
+/// How many measurements were in each bucket or in one before it.
+type Counts = Vec<u64>;
+
+/// What a client request goes through on the node that leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It waits until the actor takes it.
+    Mailbox,
+    /// Its entry is copied into the log.
+    Append,
+    /// The log is flushed.
+    Flush,
+    /// Its entry gets durable on a majority, from the moment at which it left the actor.
+    Majority,
+    /// Its entry is applied, from the moment at which it was committed.
+    Apply,
+    /// The response reaches whoever waits for it.
+    Answer,
+}
+
+impl Stage {
+    /// All stages, in order.
+    pub const ALL: [Self; 6] =
+        [Self::Mailbox, Self::Append, Self::Flush, Self::Majority, Self::Apply, Self::Answer];
+
+    /// The label of the stage.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Mailbox => "mailbox",
+            Self::Append => "append",
+            Self::Flush => "flush",
+            Self::Majority => "majority",
+            Self::Apply => "apply",
+            Self::Answer => "answer",
+        }
+    }
+}
+
+/// What one number of the status is called.
+type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
+
+const KNOWN: [StatusMetric; 14] = [
+    ("lograft_has_leader", "Whether the node knows a leader.", |status| status.leader.is_some().into()),
+    ("lograft_is_leader", "Whether the node leads.", |status| {
+        (status.leader == Some(status.header.node)).into()
+    }),
+    ("lograft_term", "The term of the node.", |status| status.header.term.get()),
+    ("lograft_revision", "The revision of the map.", |status| status.header.revision.get()),
+    ("lograft_last_index", "The last index of the log.", |status| status.last_index.get()),
+    ("lograft_persisted_index", "The last index that is durable here.", |status| {
+        status.persisted_index.get()
+    }),
+    ("lograft_commit_index", "The last index that is committed.", |status| status.commit_index.get()),
+    ("lograft_applied_index", "The last index that was applied.", |status| status.applied_index.get()),
+    ("lograft_keys", "The number of keys.", |status| status.keys),
+    ("lograft_leases", "The number of leases.", |status| status.leases),
+    ("lograft_log_size_bytes", "The size of the log's files.", |status| status.log_size_bytes),
+    ("lograft_database_size_bytes", "The size of the newest database file.", |status| {
+        status.database_size_bytes
+    }),
+    ("lograft_pending_requests", "Requests that wait for a response.", |status| status.pending_requests),
+    ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
+];
+
+/// The measurements of one node.
+#[derive(Debug)]
+pub struct Metrics {
+    registry: Registry,
+    stages: [Histogram; Stage::ALL.len()],
+    /// The counts of all stages as they were, older ones first.
+    recent: Mutex<[[Counts; Stage::ALL.len()]; 2]>,
+    methods: BTreeMap<&'static str, Method>,
+    requests: IntCounterVec,
+    request_seconds: HistogramVec,
+    round_trips: HistogramVec,
+    pub(crate) leader_changes: IntCounter,
+    pub(crate) snapshot_seconds: Histogram,
+    known: Vec<IntGauge>,
+    refused_messages: IntCounter,
+    lag: IntGaugeVec,
+    losses: IntGaugeVec,
+    processor_seconds: Counter,
+    /// Requests that take longer are logged.
+    slow_request: Duration,
+    /// Writes have a rate limit of their own, so that slow probes and reads do not hide them.
+    slow_writes: RateLimitedLog,
+    slow_others: RateLimitedLog,
+    traces: Option<Traces>,
+}
+
+/// What is measured of one method.
+#[derive(Debug)]
+struct Method {
+    ok: IntCounter,
+    seconds: Histogram,
+}
+
+impl Default for Metrics {
+    /// No request takes long.
+    fn default() -> Self {
+        Self::new(Duration::MAX, [])
+    }
+}
+
+fn registered<M: prometheus::core::Collector + Clone + 'static>(
+    registry: &Registry,
+    made: prometheus::Result<M>,
+) -> M {
+    let metric = made.expect("its name and its labels are valid");
+    registry.register(Box::new(metric.clone())).expect("each name is used once");
+    metric
+}
+
+fn histogram(name: &str, help: &str) -> HistogramOpts {
+    let (first, factor, count) = BUCKETS;
+    let buckets = prometheus::exponential_buckets(first, factor, count).expect("they rise");
+    HistogramOpts::new(name, help).buckets(buckets)
+}
+
+impl Metrics {
+    /// Requests that take longer than `slow_request` are logged. `methods`: the labels for [`Self::served`], whose series
+    /// exist from the start.
+    pub fn new(slow_request: Duration, methods: impl IntoIterator<Item = &'static str>) -> Self {
+        let registry = Registry::new();
+        let stages = HistogramVec::new(
+            histogram("lograft_stage_seconds", "How long the stages of client requests take on the leader."),
+            &["stage"],
+        );
+        let stages = registered(&registry, stages);
+        let seconds = HistogramVec::new(
+            histogram("lograft_request_seconds", "How long requests take, up to the head of the response."),
+            &["method"],
+        );
+        let seconds = registered(&registry, seconds);
+        let requests =
+            Opts::new("lograft_requests_total", "Requests by method, and by the code of the response.");
+        let requests = registered(&registry, IntCounterVec::new(requests, &["method", "code"]));
+        let method = |name| {
+            let ok = requests.with_label_values(&[name, "OK"]);
+            (name, Method { ok, seconds: seconds.with_label_values(&[name]) })
+        };
+        let round_trips = HistogramVec::new(
+            histogram("lograft_peer_round_trip_seconds", "From a heartbeat to its response."),
+            &["peer"],
+        );
+        let of_members = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["member"]);
+        let counter = |name: &str, help: &str| IntCounter::new(name, help);
+        Self {
+            stages: Stage::ALL.map(|stage| stages.with_label_values(&[stage.as_str()])),
+            recent: Mutex::default(),
+            methods: methods.into_iter().map(method).collect(),
+            round_trips: registered(&registry, round_trips),
+            leader_changes: registered(
+                &registry,
+                counter("lograft_leader_changes_total", "How often the node has heard of a new leader."),
+            ),
+            snapshot_seconds: registered(
+                &registry,
+                Histogram::with_opts(histogram(
+                    "lograft_snapshot_seconds",
+                    "How long database files take to write.",
+                )),
+            ),
+            known: KNOWN
+                .iter()
+                .map(|(name, help, _)| registered(&registry, IntGauge::new(*name, *help)))
+                .collect(),
+            refused_messages: registered(
+                &registry,
+                counter("lograft_refused_messages_total", "Messages from peers that were refused."),
+            ),
+            lag: registered(
+                &registry,
+                of_members("lograft_member_lag_entries", "On the leader: the entries that a member lacks."),
+            ),
+            losses: registered(
+                &registry,
+                of_members(
+                    "lograft_member_losses",
+                    "On the leader: how often a member had lost durable entries.",
+                ),
+            ),
+            processor_seconds: registered(
+                &registry,
+                Counter::new("process_cpu_seconds_total", "The processor time of the process."),
+            ),
+            requests,
+            request_seconds: seconds,
+            registry,
+            slow_request,
+            slow_writes: RateLimitedLog::default(),
+            slow_others: RateLimitedLog::default(),
+            traces: None,
+        }
+    }
+
+    /// Traces requests, too.
+    pub fn with_traces(self, traces: Option<Traces>) -> Self {
+        Self { traces, ..self }
+    }
+
+    /// The tracer, if requests are traced.
+    pub const fn traces(&self) -> Option<&Traces> {
+        self.traces.as_ref()
+    }
+
+    /// Calls `log` if `time` exceeds the slow-request threshold, subject to a rate limit. Its argument is the number of
+    /// slow requests that were not logged since the last call.
+    pub(crate) fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
+        if time >= self.slow_request {
+            let limit = if is_write { &self.slow_writes } else { &self.slow_others };
+            limit.tell(log);
+        }
+    }
+
+    /// Adds a number that is read whenever somebody asks. Each name is used once.
+    pub fn read(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
+        let gauge = PullingGauge::new(name, help, Box::new(value)).expect("its name is valid");
+        self.registry.register(Box::new(gauge)).expect("each name is used once");
+    }
+
+    /// Adds a table of numbers that do not change by themselves: one for each of the labels' values.
+    pub fn table(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+        registered(&self.registry, GaugeVec::new(Opts::new(name, help), labels))
+    }
+
+    /// Records how long a stage took.
+    pub fn took(&self, stage: Stage, time: Duration) {
+        self.stages[stage as usize].observe(time.as_secs_f64());
+    }
+
+    /// A request for a method was served, or refused with this code. A method that [`Self::new`] was not given is slower to
+    /// record.
+    pub fn served(&self, name: &'static str, code: &str, time: Duration) {
+        let Some(method) = self.methods.get(name) else {
+            self.request_seconds.with_label_values(&[name]).observe(time.as_secs_f64());
+            return self.requests.with_label_values(&[name, code]).inc();
+        };
+        method.seconds.observe(time.as_secs_f64());
+        if code == "OK" {
+            method.ok.inc();
+        } else {
+            self.requests.with_label_values(&[name, code]).inc();
+        }
+    }
+
+    /// The time of round trips to a peer.
+    pub fn round_trips(&self, peer: &str) -> Histogram {
+        self.round_trips.with_label_values(&[peer])
+    }
+
+    /// A time within which 99 % of the latest requests went through a stage: the upper bound of a bucket. 0: there were
+    /// none for [`RECENT`], and up to twice as long.
+    pub fn p99(&self, stage: Stage) -> Duration {
+        let was = self.recent()[0][stage as usize].clone();
+        let now = self.counts(stage);
+        let since = |at: usize| now[at] - was.get(at).copied().unwrap_or_default();
+        let most = since(now.len() - 1);
+        if most == 0 {
+            return Duration::ZERO;
+        }
+        let bucket =
+            (0..now.len()).find(|bucket| since(*bucket) * 100 >= most * 99).expect("the last has all");
+        let (first, factor, _) = BUCKETS;
+        Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
+    }
+
+    /// How often a stage took at most as long as each bucket allows, and last how often it was gone through at all.
+    fn counts(&self, stage: Stage) -> Counts {
+        let metric = self.stages[stage as usize].metric();
+        let histogram = metric.get_histogram();
+        let buckets = histogram.get_bucket().iter().map(prometheus::proto::Bucket::cumulative_count);
+        buckets.chain([histogram.get_sample_count()]).collect()
+    }
+
+    fn recent(&self) -> MutexGuard<'_, [[Counts; Stage::ALL.len()]; 2]> {
+        self.recent.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// What was measured up to now is not the latest any more, once this was called again.
+    fn age(&self) {
+        let now = Stage::ALL.map(|stage| self.counts(stage));
+        let mut recent = self.recent();
+        recent.swap(0, 1);
+        recent[1] = now;
+    }
+
+    /// Lets measurements age. Never returns.
+    pub async fn keep_recent(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(RECENT).await;
+            self.age();
+        }
+    }
+
+    /// Everything, in the text format of Prometheus.
+    pub fn text(&self, status: &Status) -> String {
+        for (gauge, (.., value)) in self.known.iter().zip(&KNOWN) {
+            gauge.set(value(status).cast_signed());
+        }
+        // Two who ask at once may both have read the older number.
+        self.refused_messages.inc_by(status.refused_messages.saturating_sub(self.refused_messages.get()));
+        // Members that are gone have no lag.
+        self.lag.reset();
+        self.losses.reset();
+        for MemberStatus { name, match_index, losses, .. } in &status.members {
+            if let Some(matched) = match_index {
+                let lag = status.last_index.get().saturating_sub(matched.get());
+                self.lag.with_label_values(&[name]).set(lag.cast_signed());
+                self.losses.with_label_values(&[name]).set(losses.cast_signed());
+            }
+        }
+        let processor_seconds = process::processor_time().as_secs_f64();
+        self.processor_seconds.inc_by((processor_seconds - self.processor_seconds.get()).max(0.0));
+        TextEncoder::new().encode_to_string(&self.registry.gather()).expect("it is text")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_p99_is_the_bound_that_hardly_anything_exceeds() {
+        let metrics = Metrics::default();
+        assert_eq!(metrics.p99(Stage::Flush), Duration::ZERO);
+        for _ in 0..99 {
+            metrics.took(Stage::Flush, Duration::from_micros(90));
+        }
+        metrics.took(Stage::Flush, Duration::from_secs(1));
+        assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
+        assert_eq!(metrics.p99(Stage::Apply), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_p99_forgets_what_was_long_ago() {
+        let metrics = Metrics::default();
+        metrics.took(Stage::Flush, Duration::from_secs(1));
+        metrics.age();
+        assert!(metrics.p99(Stage::Flush) > Duration::from_secs(1));
+        metrics.took(Stage::Flush, Duration::from_micros(90));
+        metrics.age();
+        assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
+        metrics.age();
+        assert_eq!(metrics.p99(Stage::Flush), Duration::ZERO);
+    }
+}

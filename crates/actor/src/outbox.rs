@@ -1,0 +1,322 @@
+//! What waits to be delivered to one peer: filled by the actor, emptied by the peer's link.
+//!
+//! # Invariants
+//! - Filling never blocks, and the contents are bounded, however slow the peer is: one heartbeat, one vote request and
+//!   one handover (the newest is enough), twice the entries that the core allows in flight, and as many forwarded
+//!   requests as there are permits.
+//! - Heartbeats and vote requests never wait for entries, which may have to be read from disk, nor for
+//!   forwarded requests, which the peer may accept slowly. Each of the three kinds has its own way out.
+//! - A peer without clients gets one notice of a commit at once, and the newest of any further ones with the next tick. While
+//!   writes follow each other, their entries tell it as much, and with few clients notices are a third of all messages.
+//! - Without a link nothing piles up: entries are dropped (the core probes again), and forwarded requests are
+//!   handed back as not taken.
+//! - The actor closes an outbox once, and puts nothing more into it. The link then ends, and hands back what is left.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use crate::tenants::Pool;
+use lograft_node::limits::Limits;
+use lograft_node::{DiskWatermark, Forward, ForwardId, Payloads, PeerMessage};
+use lograft_raft::{AppendEntries, RequestVote, TimeoutNow};
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+/// The outbox of one peer.
+#[derive(Debug)]
+pub struct Outbox {
+    queue: Mutex<Queue>,
+    urgent: Notify,
+    forwards: Notify,
+    bulk: Notify,
+    closed: watch::Sender<bool>,
+    /// The bounds of messages with entries.
+    append_bounds: Weight,
+    /// The bounds of forwarded requests.
+    forward_bounds: Weight,
+}
+
+/// A number of messages and their bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Weight {
+    count: usize,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    linked: bool,
+    heard: DiskWatermark,
+    heartbeat: Option<AppendEntries>,
+    /// As the peer has said last on this link.
+    has_no_clients: bool,
+    /// A notice was let through since the last tick.
+    has_sent_notice: bool,
+    /// Waits for the next tick. Any later append or heartbeat tells as much, and replaces it.
+    held_notice: Option<AppendEntries>,
+    vote: Option<RequestVote>,
+    timeout_now: Option<TimeoutNow>,
+    appends: VecDeque<(AppendEntries, Payloads)>,
+    appends_weight: Weight,
+    /// Each with its time of arrival.
+    forwards: VecDeque<(Instant, Forward)>,
+    forwards_weight: Weight,
+}
+
+/// A message that must not wait for entries.
+#[derive(Debug)]
+pub enum Parcel {
+    /// A heartbeat.
+    Heartbeat(AppendEntries),
+    /// A vote request, or a pre-vote request.
+    Vote(RequestVote),
+    /// Tells the peer to campaign at once.
+    TimeoutNow(TimeoutNow),
+}
+
+impl Outbox {
+    /// An empty outbox.
+    pub fn new(limits: &Limits) -> Self {
+        Self {
+            queue: Mutex::default(),
+            urgent: Notify::new(),
+            forwards: Notify::new(),
+            bulk: Notify::new(),
+            closed: watch::Sender::new(false),
+            append_bounds: Weight {
+                count: 2 * limits.max_inflight_messages,
+                bytes: 2 * (limits.max_inflight_bytes + limits.max_append_bytes),
+            },
+            forward_bounds: Weight {
+                count: Pool::size(limits.max_pending_requests),
+                bytes: Pool::size(limits.max_pending_bytes),
+            },
+        }
+    }
+
+    /// Adds a message. Without a link, entries and heartbeats are dropped.
+    ///
+    /// If the outbox holds more entries than the core allows in flight, the core has given up the older ones
+    /// as lost, so they are dropped.
+    pub fn push(&self, message: PeerMessage) {
+        let mut queue = self.lock();
+        let door = match message {
+            PeerMessage::Vote(vote) => {
+                queue.vote = Some(vote);
+                &self.urgent
+            }
+            PeerMessage::Heartbeat(_) | PeerMessage::Append { .. } | PeerMessage::TimeoutNow(_)
+                if !queue.linked =>
+            {
+                return;
+            }
+            PeerMessage::TimeoutNow(request) => {
+                queue.timeout_now = Some(request);
+                &self.urgent
+            }
+            PeerMessage::Heartbeat(notice)
+                if notice.is_notice && queue.has_no_clients && queue.has_sent_notice =>
+            {
+                queue.held_notice = Some(notice);
+                return;
+            }
+            PeerMessage::Heartbeat(heartbeat) => {
+                queue.put_heartbeat(heartbeat);
+                &self.urgent
+            }
+            PeerMessage::Append { request, payloads } => {
+                let weight = Weight::of_append(&request);
+                if !queue.appends_weight.fits(weight, self.append_bounds) {
+                    queue.appends.clear();
+                    queue.appends_weight = Weight::default();
+                }
+                queue.held_notice = None;
+                queue.appends_weight.add(weight);
+                queue.appends.push_back((request, payloads));
+                &self.bulk
+            }
+        };
+        door.notify_one();
+    }
+
+    /// A tick has passed.
+    pub fn tick(&self) {
+        let mut queue = self.lock();
+        queue.has_sent_notice = false;
+        self.release_notice(&mut queue);
+    }
+
+    /// The peer has said whether anybody waits there for what is committed.
+    pub fn peer_has_clients(&self, has_clients: bool) {
+        let mut queue = self.lock();
+        queue.has_no_clients = !has_clients;
+        if has_clients {
+            self.release_notice(&mut queue);
+        }
+    }
+
+    fn release_notice(&self, queue: &mut Queue) {
+        if let Some(notice) = queue.held_notice.take() {
+            queue.put_heartbeat(notice);
+            self.urgent.notify_one();
+        }
+    }
+
+    /// Adds a request for the leader.
+    ///
+    /// # Errors
+    /// Hands it back if there is no link or no capacity: it was not taken.
+    pub fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
+        let mut queue = self.lock();
+        let weight = Weight::of_forward(&forward);
+        if !queue.linked || !queue.forwards_weight.fits(weight, self.forward_bounds) {
+            return Err(forward);
+        }
+        queue.forwards_weight.add(weight);
+        queue.forwards.push_back((Instant::now(), forward));
+        self.forwards.notify_one();
+        Ok(())
+    }
+
+    /// Closes the outbox, because this node no longer needs a link to the peer.
+    pub fn close(&self) {
+        self.closed.send_replace(true);
+    }
+
+    /// Waits until the outbox is closed. Cancel safe.
+    pub async fn closed(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
+    }
+
+    /// The link is up. Deliveries begin with an empty outbox, except for a vote request that is still wanted.
+    pub fn link_up(&self) {
+        self.lock().linked = true;
+    }
+
+    /// The link is down. Empties the outbox and returns the forwarded requests, which were not taken.
+    pub fn link_down(&self) -> Vec<Forward> {
+        let mut queue = self.lock();
+        let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
+        *queue = Queue { heard: queue.heard, ..Queue::default() };
+        forwards
+    }
+
+    /// Keeps what is known of the peer's disk, for the next handshake.
+    pub fn remember(&self, heard: DiskWatermark) {
+        self.lock().heard = heard;
+    }
+
+    /// What was known of the peer's disk when the last link to it broke, or its directory became known.
+    pub fn heard(&self) -> DiskWatermark {
+        self.lock().heard
+    }
+
+    /// Waits for the next urgent message. Cancel safe; one caller at a time.
+    pub async fn next_urgent(&self) -> Parcel {
+        loop {
+            if let Some(parcel) = self.lock().pop_urgent() {
+                return parcel;
+            }
+            // A permit is stored if something was added since the check.
+            self.urgent.notified().await;
+        }
+    }
+
+    /// Waits for the next entries. Cancel safe; one caller at a time.
+    pub async fn next_append(&self) -> (AppendEntries, Payloads) {
+        loop {
+            if let Some(append) = self.lock().pop_append() {
+                return append;
+            }
+            self.bulk.notified().await;
+        }
+    }
+
+    /// Waits for the next request for the leader, and sets the time it has left. Cancel safe; one caller at a
+    /// time.
+    ///
+    /// # Errors
+    /// The ID of a request that timed out before it could leave: it was not taken.
+    pub async fn next_forward(&self) -> Result<Forward, ForwardId> {
+        loop {
+            if let Some(forward) = self.lock().pop_forward() {
+                return forward;
+            }
+            self.forwards.notified().await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Queue> {
+        // The queue is consistent between any two statements, so a panic elsewhere has not damaged it.
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Queue {
+    fn put_heartbeat(&mut self, mut heartbeat: AppendEntries) {
+        // The leader may wait for the response to the one that this replaces.
+        heartbeat.is_notice &= self.heartbeat.as_ref().is_none_or(|replaced| replaced.is_notice);
+        self.has_sent_notice |= heartbeat.is_notice;
+        (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
+    }
+
+    fn pop_urgent(&mut self) -> Option<Parcel> {
+        if let Some(vote) = self.vote.take() {
+            return Some(Parcel::Vote(vote));
+        }
+        if let Some(request) = self.timeout_now.take() {
+            return Some(Parcel::TimeoutNow(request));
+        }
+        self.heartbeat.take().map(Parcel::Heartbeat)
+    }
+
+    fn pop_append(&mut self) -> Option<(AppendEntries, Payloads)> {
+        let append = self.appends.pop_front()?;
+        self.appends_weight.remove(Weight::of_append(&append.0));
+        Some(append)
+    }
+
+    fn pop_forward(&mut self) -> Option<Result<Forward, ForwardId>> {
+        let (came, mut forward) = self.forwards.pop_front()?;
+        self.forwards_weight.remove(Weight::of_forward(&forward));
+        match Duration::from_millis(forward.timeout_ms).checked_sub(came.elapsed()) {
+            Some(left) => {
+                // At least 1: on the wire 0 means nothing, and the response would be "too late" in any case.
+                forward.timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
+                Some(Ok(forward))
+            }
+            None => Some(Err(forward.id)),
+        }
+    }
+}
+
+impl Weight {
+    fn of_append(request: &AppendEntries) -> Self {
+        Self { count: 1, bytes: request.entries.iter().map(|entry| entry.size_bytes as usize).sum() }
+    }
+
+    fn of_forward(forward: &Forward) -> Self {
+        Self { count: 1, bytes: forward.request.size_bytes() }
+    }
+
+    /// A message larger than the bounds fits into an empty outbox.
+    fn fits(self, more: Self, bounds: Self) -> bool {
+        let fits = self.count + more.count <= bounds.count && self.bytes + more.bytes <= bounds.bytes;
+        fits || self.count == 0
+    }
+
+    fn add(&mut self, more: Self) {
+        self.count += more.count;
+        self.bytes += more.bytes;
+    }
+
+    fn remove(&mut self, less: Self) {
+        self.count -= less.count;
+        self.bytes -= less.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests;

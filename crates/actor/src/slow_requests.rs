@@ -1,0 +1,218 @@
+//! Logs requests that take longer than `--slow-request`: their method, their slowest stage, and the member that this
+//! stage waited for.
+//!
+//! Each node logs the stages that it can see. For a forwarded write, the follower names the leader, and the leader names
+//! the member that held up the quorum. The actor logs, so a request appears even if its client has given up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use lograft_kv::Command;
+use lograft_node::{ClientRequest, Consistency, ForwardRequest, Node, Status};
+use lograft_types::NodeId;
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::timeline::Batch;
+use crate::metrics::Metrics;
+
+/// What a request asks for.
+#[derive(Debug)]
+enum Method {
+    /// A write from a client of this node.
+    Write(&'static str),
+    /// A write from a follower. It is decoded only if it is logged.
+    ForwardedWrite(Bytes),
+    /// Another request that needs the leader and a quorum.
+    Quorum(&'static str),
+    /// A request that this node serves alone.
+    Local(&'static str),
+}
+
+/// The progress of one open request.
+#[derive(Debug)]
+pub(super) struct Timing {
+    method: Method,
+    sent_at: Instant,
+    taken_at: Instant,
+    /// For a forwarded write: when the leader's response arrived. The write then waits until this node has applied it.
+    pub(super) leader_done_at: Option<Instant>,
+}
+
+impl Method {
+    fn new(request: &ClientRequest) -> Self {
+        let read = |name, consistency: &Consistency| match consistency {
+            Consistency::Linearizable => Self::Quorum(name),
+            Consistency::Serializable => Self::Local(name),
+        };
+        match request {
+            ClientRequest::Write(command) => Self::Write(command_name(command)),
+            ClientRequest::Get { consistency, .. } => read("Get", consistency),
+            ClientRequest::List { consistency, .. } => read("List", consistency),
+            ClientRequest::View { consistency } => read("Read", consistency),
+            ClientRequest::Barrier | ClientRequest::WasDone(_) => Self::Quorum("ReadIndex"),
+            ClientRequest::Lease { keeps_alive, .. } => lease_method(*keeps_alive),
+            ClientRequest::HandOver { .. } => Self::Quorum("TransferLeadership"),
+            ClientRequest::ChangeMembers(_) => Self::Quorum("MemberChange"),
+            ClientRequest::Members | ClientRequest::NewestMembers => Self::Local("MemberList"),
+            ClientRequest::Snapshot => Self::Local("Snapshot"),
+            ClientRequest::Export => Self::Local("Backup"),
+        }
+    }
+
+    const fn is_write(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::ForwardedWrite(_))
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Write(name) | Self::Quorum(name) | Self::Local(name) => name,
+            Self::ForwardedWrite(payload) => {
+                Command::decode(payload).map_or("Internal", |command| command_name(&command))
+            }
+        }
+    }
+}
+
+/// The name of a request's method in the log.
+pub(super) fn method_name(request: &ClientRequest) -> &'static str {
+    Method::new(request).name()
+}
+
+/// Writes one line. `stage`: the slowest stage, its duration and its members. `others`: the number of suppressed lines.
+pub(super) fn log(method: &str, total: Duration, stage: (&str, Duration, Option<String>), others: u64) {
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let (stage, took, member) = stage;
+    warn!(method, total_ms = ms(total), stage, stage_ms = ms(took), member, others, "a request took long");
+}
+
+impl Timing {
+    /// Starts timing a client's request that entered the mailbox at `sent_at`.
+    pub(super) fn client(request: &ClientRequest, sent_at: Instant) -> Self {
+        Self { method: Method::new(request), sent_at, taken_at: Instant::now(), leader_done_at: None }
+    }
+
+    /// Starts timing a follower's request that entered the mailbox at `sent_at`.
+    pub(super) fn forwarded(request: &ForwardRequest, sent_at: Instant) -> Self {
+        let method = match request {
+            ForwardRequest::Write(payload) => Method::ForwardedWrite(payload.clone()),
+            ForwardRequest::ReadIndex => Method::Quorum("ReadIndex"),
+            ForwardRequest::Lease { keeps_alive, .. } => lease_method(*keeps_alive),
+            ForwardRequest::HandOver(_) => Method::Quorum("TransferLeadership"),
+            ForwardRequest::Change(_) => Method::Quorum("MemberChange"),
+        };
+        Self { method, sent_at, taken_at: Instant::now(), leader_done_at: None }
+    }
+}
+
+const fn lease_method(keeps_alive: bool) -> Method {
+    Method::Quorum(if keeps_alive { "KeepAlive" } else { "TimeToLive" })
+}
+
+fn command_name(command: &Command) -> &'static str {
+    match command {
+        Command::Once(_, command) | Command::By(_, command) => command_name(command),
+        Command::Set { .. } => "Set",
+        Command::Delete { .. } => "Delete",
+        Command::Txn(_) => "Txn",
+        Command::Grant { .. } => "Grant",
+        Command::Revoke { .. } => "Revoke",
+        Command::Access(_) => "ChangeAuth",
+        Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) => "Internal",
+    }
+}
+
+/// A stage of a request: its name, when it ended, and the members that it waited for, if known.
+type Stage = (&'static str, Instant, Option<String>);
+
+/// The slow-request log. See the [module](self).
+#[derive(Debug)]
+pub(super) struct SlowRequests {
+    metrics: Arc<Metrics>,
+    /// The current leader, and since when this node has known it.
+    leader: Option<(NodeId, Instant)>,
+}
+
+impl SlowRequests {
+    pub(super) const fn new(metrics: Arc<Metrics>) -> Self {
+        Self { metrics, leader: None }
+    }
+
+    /// Records the leader as of the turn that began at `now`.
+    pub(super) fn set_leader(&mut self, leader: Option<NodeId>, now: Instant) {
+        if self.leader.map(|(known, _)| known) != leader {
+            self.leader = leader.map(|leader| (leader, now));
+        }
+    }
+
+    /// Logs a request that is answered `now`, if it was slow. `batch`: the batch that has committed it, on a leader.
+    pub(super) fn finish(&self, timing: &Timing, batch: Option<&Batch>, node: &Node, now: Instant) {
+        let total = now.saturating_duration_since(timing.sent_at);
+        self.metrics.if_slow(total, timing.method.is_write(), |others| {
+            let stages = self.stages(timing, batch, &node.status(), now);
+            log(timing.method.name(), total, slowest(timing.sent_at, stages), others);
+        });
+    }
+
+    /// The stages that a request went through, in order.
+    fn stages(&self, timing: &Timing, batch: Option<&Batch>, status: &Status, now: Instant) -> Vec<Stage> {
+        let local = |stage, until| (stage, until, Some(status.name.clone()));
+        let mut stages = vec![local("mailbox", timing.taken_at)];
+        if matches!(timing.method, Method::Local(_)) {
+            stages.push(local("local", now));
+            return stages;
+        }
+        stages.push(("election", self.leader.map_or(now, |(_, since)| since), None));
+        if let Some(batch) = batch {
+            stages.push(local("admission", batch.left_at));
+            stages.push(("majority", batch.left_at + batch.majority, Some(batch.completed_by.to_string())));
+        } else if status.leader == Some(status.header.node) {
+            stages.push(("majority", now, unacknowledged(status).filter(|_| timing.method.is_write())));
+        } else {
+            let leader = status.members.iter().find(|member| Some(member.id) == status.leader);
+            let done_at = timing.leader_done_at.unwrap_or(now);
+            stages.push(("leader", done_at, leader.map(|leader| leader.name.clone())));
+        }
+        stages.push(local("apply", now));
+        stages
+    }
+}
+
+/// On a leader: the voters that have not acknowledged the first uncommitted entry, if there is one.
+fn unacknowledged(status: &Status) -> Option<String> {
+    let voters = status.members.iter().filter(|member| !member.learner);
+    let behind = voters.filter(|voter| voter.match_index.is_some_and(|index| index <= status.commit_index));
+    let names: Vec<_> = behind.map(|voter| voter.name.as_str()).collect();
+    (status.last_index > status.commit_index && !names.is_empty()).then(|| names.join(","))
+}
+
+/// The longest stage and its duration. Each stage begins when all earlier ones have ended.
+fn slowest(start: Instant, stages: Vec<Stage>) -> (&'static str, Duration, Option<String>) {
+    let mut began = start;
+    let durations = stages.into_iter().map(|(stage, until, member)| {
+        let took = until.saturating_duration_since(began);
+        began += took;
+        (stage, took, member)
+    });
+    durations.max_by_key(|(_, took, _)| *took).expect("every request passes the mailbox")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stage_that_ended_before_the_request_began_takes_no_time() {
+        let origin = Instant::now();
+        let at = |ms| origin + Duration::from_millis(ms);
+        let n2 = Some("n2".to_owned());
+        let stages = vec![
+            ("mailbox", at(1010), None),
+            ("election", at(0), None),
+            ("leader", at(1040), n2.clone()),
+            ("apply", at(1060), None),
+        ];
+        assert_eq!(slowest(at(1000), stages), ("leader", Duration::from_millis(30), n2));
+    }
+}

@@ -1,0 +1,296 @@
+//! For tests of the layers above the actor: a node that responds by script.
+
+use std::sync::{Arc, Mutex};
+
+use lograft_kv::{Command, Effect, Once, Outcome, Refusal, Store};
+use lograft_node::limits::Limits;
+use lograft_node::{
+    ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
+    Status,
+};
+use lograft_storage::database::{DatabaseHeader, SnapshotId};
+use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId, Revision, Term, level};
+
+use tokio::sync::mpsc;
+
+use crate::change_feed::ChangeFeed;
+use crate::{ClientMessage, NodeHandle, PendingRequest};
+
+mod file;
+pub use file::{database_file, store, write_database};
+
+/// The ID of the scripted node.
+pub const NODE: NodeId = NodeId::new(0xab);
+/// The cluster of the scripted node.
+pub const CLUSTER: ClusterId = ClusterId::new(0xc1);
+
+/// The requests to the node, and how it behaves.
+#[derive(Clone)]
+pub struct Script {
+    seen: Arc<Mutex<Vec<(ClientRequest, u64)>>>,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    store: Store,
+    feed: Arc<ChangeFeed>,
+    error: Option<RequestError>,
+    refuses_ids: bool,
+    forgets_ids: bool,
+    mute: bool,
+    mutes_watches: bool,
+    held: Vec<PendingRequest>,
+    leaderless: bool,
+    file: Option<SnapshotInfo>,
+    next_file: Option<SnapshotInfo>,
+    unwritten: Option<Box<(DatabaseHeader, Store)>>,
+}
+
+impl Script {
+    /// From now on every request fails with this error.
+    pub fn fail_with(&self, error: RequestError) {
+        self.state.lock().unwrap().error = Some(error);
+    }
+
+    /// From now on writes with an id are not understood, as in a cluster with an older member.
+    pub fn refuse_ids(&self) {
+        self.state.lock().unwrap().refuses_ids = true;
+    }
+
+    /// From now on writes that may have been sent before are too old to know whether they were applied.
+    pub fn forget_ids(&self) {
+        self.state.lock().unwrap().forgets_ids = true;
+    }
+
+    /// From now on requests are served again.
+    pub fn recover(&self) {
+        self.state.lock().unwrap().error = None;
+    }
+
+    /// From now on requests wait.
+    pub fn hold(&self) {
+        self.state.lock().unwrap().mute = true;
+    }
+
+    /// Answers the waiting requests.
+    pub fn release(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.mute = false;
+        for pending in std::mem::take(&mut state.held) {
+            state.answer(pending);
+        }
+    }
+
+    /// From now on no watch hears of a change, as if the node hung.
+    pub fn mute_watches(&self) {
+        self.state.lock().unwrap().mutes_watches = true;
+    }
+
+    /// From now on the status shows no leader, or shows one again.
+    pub fn lose_leader(&self, lost: bool) {
+        self.state.lock().unwrap().leaderless = lost;
+    }
+
+    /// Every watch ends, as when a node stops.
+    pub fn close_feed(&self) {
+        self.state.lock().unwrap().feed.close();
+    }
+
+    /// From now on this is the node's database file.
+    pub fn has_file(&self, file: SnapshotInfo) {
+        self.state.lock().unwrap().file = Some(file);
+    }
+
+    /// Once its database file is reported as damaged, the node has this one.
+    pub fn repairs_with(&self, file: SnapshotInfo) {
+        self.state.lock().unwrap().next_file = Some(file);
+    }
+
+    /// From now on no database file can be written, and this is what it would hold.
+    pub fn cannot_write(&self, store: Store) {
+        self.state.lock().unwrap().unwritten = Some(Box::new((file::header_of(&store), store)));
+    }
+
+    /// The requests so far and their timeouts in milliseconds, in order.
+    pub fn seen(&self) -> Vec<(ClientRequest, u64)> {
+        self.seen.lock().unwrap().clone()
+    }
+
+    fn take(&self, message: ClientMessage) {
+        let mut state = self.state.lock().unwrap();
+        match message {
+            ClientMessage::Request(pending) => {
+                self.seen.lock().unwrap().push((pending.request.clone(), pending.timeout_ms));
+                if state.mute { state.held.push(pending) } else { state.answer(pending) }
+            }
+            ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
+            ClientMessage::Status(request) => drop(request.respond.send(state.status())),
+            ClientMessage::FileDamaged(report) => state.repair(report.id),
+        }
+    }
+}
+
+impl State {
+    fn answer(&mut self, pending: PendingRequest) {
+        let result = match &self.error {
+            Some(error) => Err(error.clone()),
+            None => {
+                let body = self.body(&pending.request);
+                body.map(|body| {
+                    let revision = match &body {
+                        ResponseBody::Applied(outcome) => outcome.revision,
+                        _ => self.store.revision(),
+                    };
+                    ClientResponse { header: header(revision), body, guard: self.store.guard().cloned() }
+                })
+            }
+        };
+        pending.respond.send(result);
+    }
+
+    fn repair(&mut self, damaged: SnapshotId) {
+        if self.file.is_some_and(|file| file.id == damaged) {
+            self.file = self.next_file.take().or(self.file);
+        }
+    }
+
+    fn header(&self) -> Header {
+        header(self.store.revision())
+    }
+
+    fn body(&mut self, request: &ClientRequest) -> Result<ResponseBody, RequestError> {
+        Ok(match request {
+            ClientRequest::Write(Command::Once(..)) if self.refuses_ids => {
+                return Err(RequestError::NotUnderstood { members: "n2".to_owned() });
+            }
+            ClientRequest::Write(Command::Once(Once { issued: Some(_), .. }, _)) if self.forgets_ids => {
+                let revision = self.store.revision();
+                let effect = Effect::Refused(Refusal::TooOld { forgotten: revision });
+                ResponseBody::Applied(Outcome { revision, effect })
+            }
+            ClientRequest::Barrier => ResponseBody::Reached,
+            ClientRequest::WasDone(request) => ResponseBody::WasDone(self.store.may_have_done(request)),
+            ClientRequest::Get { key, .. } => {
+                ResponseBody::Got(self.store.get(key).map(|stored| stored.clone().of(key)))
+            }
+            ClientRequest::List { selection, .. } => ResponseBody::Listed(self.store.page(selection)),
+            ClientRequest::View { .. } => ResponseBody::Viewed(Box::new(self.store.clone())),
+            ClientRequest::Write(command) => {
+                let outcome = self.store.apply_command(self.store.applied().next(), command);
+                let changes = self.store.take_changes();
+                if !self.mutes_watches {
+                    self.feed.publish(self.header(), self.store.guard(), None, changes);
+                }
+                ResponseBody::Applied(outcome)
+            }
+            ClientRequest::Lease { lease, .. } => ResponseBody::Lease(
+                self.store
+                    .lease(*lease)
+                    .map(|lease| LeaseTime { ttl_ms: lease.ttl_ms, left_ms: lease.ttl_ms }),
+            ),
+            ClientRequest::HandOver { to } => {
+                let leader = to.unwrap_or(NODE);
+                ResponseBody::HandedOver { leader, term: Term::new(4) }
+            }
+            ClientRequest::ChangeMembers(_) | ClientRequest::Members | ClientRequest::NewestMembers => {
+                ResponseBody::Members(membership())
+            }
+            ClientRequest::Export => {
+                ResponseBody::Exported(self.unwritten.clone().ok_or(RequestError::NothingApplied)?)
+            }
+            ClientRequest::Snapshot if self.unwritten.is_some() => {
+                return Err(RequestError::SnapshotFailed { reason: "the disk is full".to_owned() });
+            }
+            ClientRequest::Snapshot => ResponseBody::Snapshot(self.file.ok_or(RequestError::NothingApplied)?),
+        })
+    }
+
+    fn status(&self) -> Status {
+        Status {
+            header: self.header(),
+            name: "n1".to_owned(),
+            role: if self.leaderless { RoleName::Follower } else { RoleName::Leader },
+            leader: (!self.leaderless).then_some(NODE),
+            first_index: LogIndex::new(1),
+            last_index: LogIndex::new(9),
+            persisted_index: LogIndex::new(9),
+            commit_index: LogIndex::new(8),
+            applied_index: LogIndex::new(8),
+            state_hash: 0xbeef,
+            keys: self.store.len() as u64,
+            leases: self.store.lease_count() as u64,
+            log_size_bytes: 1 << 20,
+            database_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
+            database_size_bytes: self.file.map_or(0, |file| file.size_bytes),
+            pending_requests: self.held.len() as u64,
+            refused_messages: 0,
+            disk_full: false,
+            write_blockers: Vec::new(),
+            all_pinned: true,
+            feature_level: level::CURRENT,
+            configuration_index: LogIndex::new(2),
+            members: Vec::new(),
+        }
+    }
+}
+
+fn header(revision: Revision) -> Header {
+    Header { cluster: CLUSTER, node: NODE, term: Term::new(3), revision }
+}
+
+/// The members as the scripted node knows them, whatever it was asked to change: n1 and n2, and n3, which is new.
+fn membership() -> Membership {
+    let member = |number: u64| Member {
+        id: NodeId::new(NODE.get() + number - 1),
+        name: format!("n{number}"),
+        peer_urls: vec![format!("http://n{number}:2380")],
+    };
+    let mut membership = Membership::first(&[member(1), member(2), member(3)]);
+    membership.index = LogIndex::new(2);
+    membership.learners.extend(membership.voters.pop());
+    for member in &mut membership.members[..2] {
+        (member.incarnation, member.feature_level) = (7, 3);
+    }
+    membership.members[2].added_index = LogIndex::new(2);
+    membership
+}
+
+/// The handle to a node, and what it receives.
+pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
+    NodeHandle::new(
+        NODE,
+        limits,
+        Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)),
+        Arc::default(),
+    )
+}
+
+/// Creates a node that responds by script.
+pub fn node(limits: Limits) -> (NodeHandle, Script) {
+    let (handle, mut mailbox) = handle(limits);
+    let mut store = Store::new();
+    store.remember_deletions();
+    store.set_feature_level(level::CURRENT);
+    let state = State {
+        store,
+        feed: Arc::clone(handle.feed()),
+        error: None,
+        refuses_ids: false,
+        forgets_ids: false,
+        mute: false,
+        mutes_watches: false,
+        held: Vec::new(),
+        leaderless: false,
+        file: None,
+        next_file: None,
+        unwritten: None,
+    };
+    let script = Script { seen: Arc::default(), state: Arc::new(Mutex::new(state)) };
+    let actor = script.clone();
+    tokio::spawn(async move {
+        while let Some(message) = mailbox.recv().await {
+            actor.take(message);
+        }
+    });
+    (handle, script)
+}

@@ -1,0 +1,53 @@
+//! A small database file, for tests.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use lograft_kv::{Command, Store};
+use lograft_storage::HostOs;
+use lograft_storage::database::{DatabaseFile, DatabaseHeader, Progress};
+use lograft_types::{EntryId, LogIndex, Member, Membership, Term};
+
+use super::{CLUSTER, NODE};
+
+/// The store of a cluster of one node with this many keys, which were the first entries of its log.
+pub fn store(keys: u64, value_bytes: usize) -> Store {
+    let mut store = Store::new();
+    for index in 1..=keys {
+        let value = Bytes::from(format!("{index} {}", "v".repeat(value_bytes)));
+        let key = Bytes::from(format!("key {index:06}"));
+        store.apply_command(LogIndex::new(index), &Command::Set { key, value, if_mod_revision: None });
+    }
+    store.skip(LogIndex::new(keys + 1));
+    store
+}
+
+/// Writes the database file of that store.
+pub fn database_file(dir: &Path, keys: u64, value_bytes: usize) -> DatabaseFile<HostOs> {
+    write_database(dir, &store(keys, value_bytes))
+}
+
+/// What the database file of a cluster of one node in this state says about itself.
+pub(super) fn header_of(store: &Store) -> DatabaseHeader {
+    let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
+    DatabaseHeader {
+        cluster: CLUSTER,
+        last: EntryId::new(Term::new(3), store.applied()),
+        revision: store.revision(),
+        state_hash: store.state_hash(),
+        configuration: Membership::first(&[Member { id: NODE, name: "old".to_owned(), peer_urls }]),
+        keys: store.len() as u64,
+        needed_level: store.needed_level(),
+    }
+}
+
+/// Writes that file.
+pub fn write_database(dir: &Path, store: &Store) -> DatabaseFile<HostOs> {
+    let lines = lograft_node::database_lines(store.lines());
+    let mut writer = lograft_node::database_writer(HostOs, dir, header_of(store), lines);
+    loop {
+        if let Progress::Done(file) = writer.step().expect("the disk works") {
+            return file;
+        }
+    }
+}

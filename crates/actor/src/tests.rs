@@ -1,0 +1,498 @@
+//! Tests the order of the actor's lanes, and that every request gets a response.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use lograft_kv::{Command, KeyRange, Position, Watcher};
+use lograft_node::limits::Limits;
+use lograft_node::{
+    AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, Introduction, PeerRequest,
+};
+use lograft_raft as raft;
+use lograft_raft::RequestVote;
+use lograft_storage::{Log, LogOptions};
+use lograft_types::{
+    ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogIndex, LogWrite, Member, NodeId, Term,
+    WriteSeq,
+};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::handle::NodeHandle;
+use super::{ActorGone, *};
+use crate::tenants::Tenant;
+
+const IDENTITY: Identity = Identity { cluster: ClusterId::new(77), node: NodeId::new(1) };
+const PEER: NodeId = NodeId::new(2);
+/// After this time a test fails instead of hanging.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+struct Bench {
+    actor: Actor,
+    handle: NodeHandle,
+    peers: PeerHandle,
+    begins: mpsc::UnboundedReceiver<PeerOutlets>,
+    _data: tempfile::TempDir,
+}
+
+/// Node 1 of a cluster of this size, with a log on this machine's disk.
+fn bench(members: u64, limits: Limits) -> Bench {
+    let (reports, log_reports) = watch::channel(empty_report());
+    bench_with(members, limits, log_reports, move |report| drop(reports.send_replace(report)))
+}
+
+fn bench_with(
+    members: u64,
+    limits: Limits,
+    reports: watch::Receiver<LogReport>,
+    on_report: impl Fn(LogReport) + Send + 'static,
+) -> Bench {
+    let data = tempfile::tempdir().unwrap();
+    let (log, recovered) =
+        Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
+    let reader = log.reader();
+    let log = LogThread::spawn(log, on_report);
+    let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
+    let config = NodeConfig { limits, tick_ms: 1, ..NodeConfig::new(IDENTITY, 11, "n1") };
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let database = StartState::empty(&(1..=members).map(member).collect::<Vec<_>>());
+    let disk = OpenedDisk { files, database, recovered, log, reader };
+    let (actor, handle, peers, begins) = Actor::new(config, disk, reports, Arc::default());
+    Bench { actor, handle, peers, begins, _data: data }
+}
+
+fn empty_report() -> LogReport {
+    LogReport { credit_bytes: 1 << 20, segment_bytes: 1 << 20, ..LogReport::default() }
+}
+
+fn set(key: &'static str) -> ClientRequest {
+    let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
+    ClientRequest::Write(Command::Set { key, value, if_mod_revision: None })
+}
+
+fn get(key: &'static str) -> ClientRequest {
+    ClientRequest::Get { key: Bytes::from_static(key.as_bytes()), consistency: Consistency::Linearizable }
+}
+
+fn envelope() -> Envelope {
+    Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 0 }
+}
+
+fn vote(term: u64) -> PeerRequest {
+    let vote = RequestVote {
+        term: Term::new(term),
+        last: EntryId::ORIGIN,
+        pre_vote: false,
+        leadership_transfer: false,
+    };
+    PeerRequest::Vote { candidate: PEER, vote }
+}
+
+/// Lets the spawned tasks run until they wait.
+async fn settle() {
+    for _ in 0..10 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn a_burst_of_askers_of_a_status_refuses_no_request() {
+    let Bench { actor, handle, _data, .. } =
+        bench(1, Limits { max_pending_requests: 2, ..Limits::default() });
+    let asking: Vec<_> = (0..500)
+        .map(|_| {
+            let handle = handle.clone();
+            tokio::spawn(async move { handle.status().await })
+        })
+        .collect();
+    settle().await;
+    let writer = handle.clone();
+    let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
+    settle().await;
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    timeout(PATIENCE, written).await.unwrap().unwrap().expect("a permit was free");
+    for asked in asking {
+        timeout(PATIENCE, asked).await.unwrap().unwrap().expect("each request is answered");
+    }
+    actor.abort();
+}
+
+#[tokio::test]
+async fn time_passes_while_peers_speak_without_a_pause() {
+    let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    let asked = tokio::spawn(async move {
+        handle.request(set("k"), RequestOptions::with_timeout(Duration::from_millis(20))).await
+    });
+    settle().await;
+    let begun = Instant::now();
+    while !asked.is_finished() {
+        // The lane is not empty at any turn.
+        peers.refused().await.unwrap();
+        assert_eq!(actor.next_turn(&mut clock).await, None);
+        tokio::task::yield_now().await;
+        assert!(begun.elapsed() < PATIENCE, "the request timed out long ago");
+    }
+    assert!(matches!(asked.await.unwrap(), Err(RequestError::NoLeader { .. })));
+}
+
+#[tokio::test]
+async fn pitfall_76_after_a_pause_the_node_hears_its_peers_before_it_counts_the_time() {
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    // The timers of a thread that is busy do not run.
+    std::thread::sleep(50 * actor.tick);
+    for _ in 0..3 {
+        peers.refused().await.unwrap();
+    }
+    let mut turn = Turn::default();
+    actor.drain(&mut turn, &mut clock);
+    let [.., Event::Refused, Event::Refused, Event::Refused, Event::Ticks(50..)] = turn.events[..] else {
+        panic!("{:?}", turn.events)
+    };
+}
+
+type Responses = (mpsc::Sender<PeerResult>, mpsc::Receiver<PeerResult>);
+
+/// A stream of appends, with one heartbeat from this peer on it. The service holds both ends of the responses.
+async fn stream(peers: &PeerHandle, from: NodeId) -> (ReplyTo, Responses) {
+    let (responses, answered) = mpsc::channel(4);
+    let reply_to = peers.stream_opened(&responses, Activity::default()).await.unwrap();
+    let heartbeat = AppendRequest {
+        term: Term::new(1),
+        leader: from,
+        prev: EntryId::ORIGIN,
+        entries: Vec::new(),
+        commit: LogIndex::ZERO,
+        request_id: 1,
+        read_round: 0,
+    };
+    let envelope = Envelope { from, ..envelope() };
+    peers.append(envelope, reply_to, PeerRequest::Append(heartbeat)).await.unwrap();
+    (reply_to, (responses, answered))
+}
+
+/// Takes everything that waits into one turn, and returns the peers whose streams were lost.
+fn lost(actor: &mut Actor) -> Vec<NodeId> {
+    let mut turn = Turn::default();
+    actor.drain(&mut turn, &mut Clock::new(PATIENCE));
+    let lost = turn.events.iter().filter_map(|event| match event {
+        Event::StreamLost { from } => Some(*from),
+        _ => None,
+    });
+    lost.collect()
+}
+
+#[tokio::test]
+async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
+    let other = NodeId::new(3);
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
+    let (older, _older) = stream(&peers, PEER).await;
+    let (newer, _newer) = stream(&peers, PEER).await;
+    let (others, _others) = stream(&peers, other).await;
+    peers.pulses_opened(PEER, Activity::default()).await.unwrap();
+    let pulses = peers.pulses_opened(PEER, Activity::default()).await.unwrap();
+    peers.stream_ended(pulses, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [], "pulses neither count nor replace a stream of appends");
+    peers.stream_ended(older, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [], "the peer has opened another stream since");
+    peers.stream_ended(newer, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [PEER], "another peer's stream is no replacement");
+    peers.stream_ended(newer, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [], "it has ended already");
+    peers.stream_ended(others, true).await.unwrap();
+    assert_eq!(lost(&mut actor), [], "it was closed in order");
+
+    // The newer one ends first: the peer may be dead, even if the older one is still open.
+    let (older, _older) = stream(&peers, PEER).await;
+    let (newer, _newer) = stream(&peers, PEER).await;
+    peers.stream_ended(newer, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [PEER]);
+    peers.stream_ended(older, false).await.unwrap();
+    assert_eq!(lost(&mut actor), [PEER]);
+
+    // No message has named the peer of this stream.
+    let (responses, _answered) = mpsc::channel(4);
+    let silent = peers.stream_opened(&responses, Activity::default()).await.unwrap();
+    peers.stream_ended(silent, false).await.unwrap();
+    assert_eq!(lost(&mut actor), []);
+}
+
+#[tokio::test]
+async fn each_answer_goes_back_on_the_stream_of_its_request() {
+    let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(PATIENCE);
+    let (_, (_older, mut older)) = stream(&peers, PEER).await;
+    let (ended, gone) = stream(&peers, PEER).await;
+    drop(gone);
+    peers.stream_ended(ended, false).await.unwrap();
+    let (_, (_newer, mut newer)) = stream(&peers, PEER).await;
+    while older.is_empty() || newer.is_empty() {
+        let turn = timeout(PATIENCE, actor.next_turn(&mut clock)).await.expect("the flush is reported");
+        assert_eq!(turn, None);
+    }
+    for answers in [&mut older, &mut newer] {
+        assert!(matches!(answers.try_recv(), Ok(Ok((PEER, _)))));
+        assert!(answers.try_recv().is_err(), "one answer for one request");
+    }
+}
+
+#[tokio::test]
+async fn the_log_hears_of_a_commit_only_after_the_write_that_has_replaced_its_entry() {
+    let Bench { mut actor, _data, .. } = bench(3, Limits::default());
+    for (number, committed) in [(1, None), (2, Some(LogIndex::new(1)))] {
+        let (seq, term) = (WriteSeq::new(number), Term::new(number));
+        let id = EntryId::new(term, LogIndex::new(1));
+        let write = LogWrite {
+            seq,
+            hard_state: Some(HardState { term, vote: None }),
+            reset: None,
+            entries: vec![Entry { id, kind: EntryKind::NoOp, payload: Bytes::new() }],
+            committed: LogIndex::ZERO,
+        };
+        actor.carry_out(Effects { writes: vec![write], committed, ..Effects::default() }, Instant::now());
+        actor.log.release();
+        let flushed = actor.reports.wait_for(|report| report.persisted == seq || report.failed.is_some());
+        assert_eq!(timeout(PATIENCE, flushed).await.unwrap().unwrap().failed, None);
+    }
+}
+
+#[tokio::test]
+async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
+    let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    let mut has_clients = async || {
+        assert_eq!(actor.next_turn(&mut clock).await, None);
+        peers.has_clients().load(Ordering::Relaxed)
+    };
+    assert!(!has_clients().await);
+    let watcher = Watcher::new(KeyRange::prefix(&Bytes::new()), Position::default());
+    let watch = handle.feed().subscribe(watcher, Tenant::default()).unwrap();
+    assert!(has_clients().await);
+    drop(watch);
+    assert!(!has_clients().await);
+    // Without a leader, it waits.
+    assert!(handle.request(set("k"), RequestOptions::default()).now_or_never().is_none());
+    assert!(has_clients().await);
+}
+
+#[tokio::test]
+async fn a_forwarded_request_that_no_outbox_takes_is_asked_again_and_then_told() {
+    let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    // The peer leads, but there is no link to it.
+    let (_, _answers) = stream(&peers, PEER).await;
+    let asked = tokio::spawn(async move {
+        handle.request(set("k"), RequestOptions::with_timeout(Duration::from_millis(50))).await
+    });
+    settle().await;
+    let begun = Instant::now();
+    while !asked.is_finished() {
+        assert_eq!(actor.next_turn(&mut clock).await, None);
+        tokio::task::yield_now().await;
+        assert!(begun.elapsed() < PATIENCE, "the request timed out long ago");
+    }
+    let told = asked.await.unwrap();
+    assert!(matches!(told, Err(RequestError::NoLeader { .. })), "it certainly never left: {told:?}");
+    assert!(actor.node.unfinished().is_none(), "nothing of it is left");
+}
+
+#[tokio::test]
+async fn a_forwarded_request_has_the_time_that_its_client_still_has() {
+    let Bench { mut actor, handle, _data, .. } = bench(3, Limits::default());
+    let (responses, _answered) = mpsc::channel(4);
+    let longest_ms = handle.limits().request_timeout_ms;
+    for (id, ms) in [(1, 20), (2, longest_ms), (3, 10 * longest_ms)] {
+        let request = lograft_node::ForwardRequest::ReadIndex;
+        handle
+            .forwarded(id, Tenant::default(), request, Duration::from_millis(ms), responses.clone(), "")
+            .unwrap();
+    }
+    let mut turn = Turn::default();
+    actor.drain(&mut turn, &mut Clock::new(PATIENCE));
+    let left = turn.events.iter().filter_map(|event| match event {
+        Event::Forwarded { timeout_ms, .. } => Some(*timeout_ms),
+        _ => None,
+    });
+    assert_eq!(left.collect::<Vec<_>>(), [20, longest_ms, longest_ms]);
+}
+
+#[tokio::test]
+async fn pitfall_87_a_full_mailbox_holds_up_no_peer_and_no_flush() {
+    let limits = Limits { max_pending_requests: 2, ..Limits::default() };
+    let Bench { mut actor, handle, peers, _data, .. } = bench(3, limits);
+    let waiting: Vec<_> = ["a", "b"]
+        .map(|key| {
+            let handle = handle.clone();
+            tokio::spawn(async move { handle.request(set(key), RequestOptions::default()).await })
+        })
+        .into();
+    settle().await;
+    let refused = handle.request(set("c"), RequestOptions::default()).await;
+    assert_eq!(refused, Err(RequestError::Overloaded { what: "max-pending-requests", limit: 2 }));
+
+    timeout(PATIENCE, peers.link_lost(PEER)).await.expect("the peers' lane is separate").unwrap();
+    let mut clock = Clock::new(PATIENCE);
+    let mut turn = Turn::default();
+    actor.drain(&mut turn, &mut clock);
+    let peers = turn.events.iter().position(|event| matches!(event, Event::LinkLost { .. })).unwrap();
+    let clients = turn.events.iter().position(|event| matches!(event, Event::Client { .. })).unwrap();
+    assert!(peers < clients, "{:?}", turn.events);
+    assert_eq!(waiting.len(), actor.requests.len());
+}
+
+#[tokio::test]
+async fn pitfall_25_permits_come_back_with_the_answers() {
+    let limits = Limits { max_pending_requests: 4, ..Limits::default() };
+    let Bench { actor, handle, _data, .. } = bench(1, limits);
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    for _ in 0..20 {
+        let four = ["a", "b", "c", "d"].map(|key| {
+            let handle = handle.clone();
+            tokio::spawn(async move { handle.request(set(key), RequestOptions::default()).await })
+        });
+        for written in four {
+            timeout(PATIENCE, written).await.unwrap().unwrap().expect("there are four permits");
+        }
+        // A caller that does not wait for its response.
+        let mut forgotten = Box::pin(handle.request(get("a"), RequestOptions::default()));
+        assert!(forgotten.as_mut().now_or_never().is_none());
+        drop(forgotten);
+        let idle = async {
+            while handle.status().await.unwrap().pending_requests > 0 {
+                tokio::task::yield_now().await;
+            }
+        };
+        timeout(PATIENCE, idle).await.expect("no permit stays in use");
+    }
+    actor.abort();
+}
+
+#[tokio::test]
+async fn pitfall_54_the_actor_is_killed_and_every_caller_is_answered() {
+    let Bench { actor, handle, peers, _data, .. } = bench(3, Limits::default());
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    let (writer, reader, candidate) = (handle.clone(), handle.clone(), peers.clone());
+    let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
+    let read = tokio::spawn(async move { reader.request(get("k"), RequestOptions::default()).await });
+    while handle.status().await.unwrap().pending_requests < 2 {
+        tokio::task::yield_now().await;
+    }
+    actor.abort();
+    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    assert!(matches!(written, Err(RequestError::UnknownOutcome { .. })), "{written:?}");
+    let read = timeout(PATIENCE, read).await.unwrap().unwrap();
+    assert_eq!(read, Err(RequestError::ShuttingDown));
+
+    assert_eq!(handle.request(set("k"), RequestOptions::default()).await, Err(RequestError::ShuttingDown));
+    assert_eq!(handle.status().await, Err(RequestError::ShuttingDown));
+    let voted = timeout(PATIENCE, candidate.call(envelope(), vote(1))).await.unwrap();
+    assert_eq!(voted, Err(ActorGone));
+}
+
+#[tokio::test]
+async fn pitfall_54_the_log_fails_and_every_caller_is_answered() {
+    let (reports, log_reports) = watch::channel(empty_report());
+    // A log that never reports anything durable.
+    let Bench { actor, handle, _data, .. } = bench_with(1, Limits::default(), log_reports, |_| {});
+    let actor = tokio::spawn(actor.run(std::future::pending()));
+    let writer = handle.clone();
+    let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
+    while handle.status().await.unwrap().pending_requests == 0 {
+        tokio::task::yield_now().await;
+    }
+    reports.send_replace(LogReport {
+        failed: Some(lograft_storage::LogFailure::Broken("the disk is gone".to_owned())),
+        ..empty_report()
+    });
+    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    let Err(RequestError::UnknownOutcome { reason }) = written else { panic!("{written:?}") };
+    assert!(reason.contains("the disk is gone"), "{reason}");
+    let ended = timeout(PATIENCE, actor).await.unwrap().unwrap();
+    assert_eq!(ended, ActorEnd::Halted(HaltReason::LogFailed("the disk is gone".to_owned())));
+}
+
+#[tokio::test]
+async fn pitfall_54_the_logs_thread_dies_without_a_word_and_the_node_halts() {
+    let (reports, log_reports) = watch::channel(empty_report());
+    let Bench { actor, handle, _data, .. } = bench_with(1, Limits::default(), log_reports, |_| {});
+    let written = tokio::spawn(async move { handle.request(set("k"), RequestOptions::default()).await });
+    settle().await;
+    drop(reports);
+    let ended = timeout(PATIENCE, actor.run(std::future::pending())).await.unwrap();
+    assert!(matches!(ended, ActorEnd::Halted(HaltReason::LogFailed(_))), "{ended:?}");
+    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    assert_eq!(written, Err(RequestError::ShuttingDown), "the request never left the mailbox");
+}
+
+#[tokio::test]
+async fn pitfall_34_the_next_handshake_tells_a_peer_what_was_heard_of_its_disk() {
+    let Bench { mut actor, peers, mut begins, _data, .. } = bench(3, Limits::default());
+    let mut clock = Clock::new(actor.tick);
+    assert_eq!(actor.next_turn(&mut clock).await, None);
+    let to_peer = begins.try_recv().expect("the first turn names the peers");
+    assert_eq!((to_peer.peer.id, to_peer.outbox.heard()), (PEER, DiskWatermark::default()));
+
+    let introduction = Introduction { name: "n2".to_owned(), incarnation: 22, ..Introduction::default() };
+    peers.handshake(PEER, introduction, DiskWatermark::default()).await.unwrap();
+    let refused = raft::RequestVoteResponse { term: Term::new(5), granted: false, pre_vote: false };
+    let envelope = Envelope { incarnation: 22, ..envelope() };
+    peers.response(envelope, raft::Response::RequestVote(refused)).await.unwrap();
+    peers.link_lost(PEER).await.unwrap();
+    assert_eq!(actor.next_turn(&mut clock).await, None);
+    let heard = DiskWatermark { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
+    assert_eq!(to_peer.outbox.heard(), heard);
+}
+
+#[tokio::test]
+async fn votes_that_wait_for_the_disk_are_bounded_and_leave_nothing_behind() {
+    let (reports, log_reports) = watch::channel(empty_report());
+    let Bench { mut actor, peers, _data, .. } = bench_with(3, Limits::default(), log_reports, |_| {});
+    let mut clock = Clock::new(PATIENCE);
+    let asking: Vec<_> = (1..=200)
+        .map(|term| {
+            let peers = peers.clone();
+            tokio::spawn(async move { peers.call(envelope(), vote(term)).await })
+        })
+        .collect();
+    settle().await;
+    let mut last_term = 0;
+    while last_term < 200 && actor.calls.len() < 64 {
+        actor.next_turn(&mut clock).await;
+        settle().await;
+        last_term += 1;
+    }
+    assert_eq!(actor.calls.len(), 64, "more votes than their bound are open");
+    // Their callers give up, and the disk works again.
+    asking.iter().for_each(tokio::task::JoinHandle::abort);
+    settle().await;
+    reports.send_replace(LogReport { persisted: WriteSeq::new(64), ..empty_report() });
+    actor.next_turn(&mut clock).await;
+    assert_eq!(actor.calls.len(), 0);
+}
+
+#[tokio::test]
+async fn a_node_that_is_about_to_stop_says_so() {
+    let Bench { actor, handle, _data, .. } = bench(1, Limits::default());
+    assert!(!handle.is_leaving());
+    let other = handle.clone();
+    assert_eq!(timeout(PATIENCE, actor.run(std::future::ready(()))).await, Ok(ActorEnd::ShutDown));
+    assert!(handle.is_leaving() && other.is_leaving());
+}
+
+#[tokio::test]
+async fn shutdown_answers_what_waits_and_flushes() {
+    let Bench { actor, handle, _data, .. } = bench(3, Limits::default());
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let actor = tokio::spawn(actor.run(async { drop(stopped.await) }));
+    let writer = handle.clone();
+    let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
+    while handle.status().await.unwrap().pending_requests == 0 {
+        tokio::task::yield_now().await;
+    }
+    drop(stop);
+    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    assert_eq!(written, Err(RequestError::ShuttingDown), "certainly not applied: no leader took it");
+    assert_eq!(timeout(PATIENCE, actor).await.unwrap().unwrap(), ActorEnd::ShutDown);
+}

@@ -1,0 +1,238 @@
+//! Those who hold leases and locks, against scripted nodes.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::client;
+use lograft_client::{Error, Lock};
+use lograft_kv::Command;
+use lograft_node::limits::Limits;
+use lograft_node::{ClientRequest, RequestError};
+use lograft_proto::v1;
+use lograft_server::scripted_node::Port;
+
+const PATIENCE: Duration = Duration::from_secs(10);
+
+#[tokio::test]
+async fn who_is_in_line_for_a_lock_gets_it_in_turn() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_secs(60);
+    let first = client.campaign("jobs", "n1".into(), ttl).await.unwrap();
+    assert!(first.lease().is_held() && first.key().starts_with("jobs/"));
+    let (second, third) = (
+        client.queue("jobs", "n2".into(), ttl).await.unwrap(),
+        client.queue("jobs", "n3".into(), ttl).await.unwrap(),
+    );
+    let third = tokio::spawn(async move { third.turn().await.map(|()| third) });
+    let leader = async || client.leader("jobs").await.unwrap().kv.map(|kv| kv.value);
+    assert_eq!(leader().await.as_deref(), Some("n1"));
+    first.proclaim("n1, twice".into()).await.unwrap();
+    assert_eq!(leader().await.as_deref(), Some("n1, twice"));
+    let before = first.revision();
+    first.unlock().await.unwrap();
+    second.turn().await.unwrap();
+    assert!(second.revision() > before, "a number that rises with each holder");
+    assert_eq!(leader().await.as_deref(), Some("n2"));
+    assert!(!third.is_finished());
+    second.unlock().await.unwrap();
+    third.await.unwrap().unwrap().unlock().await.unwrap();
+    assert_eq!(leader().await, None);
+}
+
+#[tokio::test]
+async fn pitfall_124_who_has_no_key_has_no_lock_and_no_place_in_line() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_secs(60);
+    let first = client.lock("jobs", ttl).await.unwrap();
+    let (second, third) = (
+        client.queue("jobs", "n2".into(), ttl).await.unwrap(),
+        client.queue("jobs", "n3".into(), ttl).await.unwrap(),
+    );
+    let delete = async |lock: &Lock| {
+        let delete = v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() };
+        client.delete(delete).await.unwrap();
+    };
+    delete(&second).await;
+    let error = second.turn().await.unwrap_err();
+    assert!(error.to_string().starts_with("jobs: its place in line is gone"), "{error}");
+    // The third one waits for the first now.
+    let third = tokio::spawn(async move { third.turn().await.map(|()| third) });
+    assert!(first.is_held());
+    delete(&first).await;
+    first.lost().await;
+    assert!(!first.is_held());
+    let lease = first.lease().id();
+    drop(first);
+    assert!(third.await.unwrap().unwrap().is_held());
+    // Its late writes are refused from then on.
+    let ended = async { while client.keep_alive(lease).await.unwrap().ttl_ms > 0 {} };
+    timeout(PATIENCE, ended).await.expect("its lease is revoked");
+}
+
+#[tokio::test]
+async fn watches_that_nobody_reads_silence_neither_a_lock_nor_another_watch() {
+    let port = Port::open(Limits::default()).await;
+    let [holder, other] = [(); 2].map(|()| client(&[port.address.to_string()]));
+    let lock = holder.lock("jobs", Duration::from_secs(600)).await.unwrap();
+    let watch = async |prefix: &str| {
+        let mut watch = holder.watch(v1::WatchRequest { prefix: prefix.to_owned(), ..Default::default() });
+        watch.next().await.unwrap();
+        watch
+    };
+    let mut read = watch("jobs/").await.with_silence(Duration::from_millis(200));
+    let _unread = futures_util::future::join_all((0..8).map(|_| watch("large/"))).await;
+    for number in 0..40 {
+        let (key, value) = (format!("large/{number}"), "x".repeat(200 << 10));
+        other.set(v1::SetRequest { key, value, ..Default::default() }).await.unwrap();
+    }
+    other.delete(v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() }).await.unwrap();
+    timeout(PATIENCE, lock.lost()).await.expect("its holder hears of it");
+    assert_eq!(timeout(PATIENCE, read.next()).await.expect("so does the watch").unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn only_keys_that_are_named_after_their_lease_stand_in_line() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_secs(60);
+    let set = |key: &str| v1::SetRequest { key: key.to_owned(), ..Default::default() };
+    for number in 0..3 {
+        client.set(set(&format!("jobs/{number}"))).await.unwrap();
+    }
+    let nested = client.lock("jobs/cleanup", ttl).await.unwrap();
+    let first = client.lock("jobs", ttl).await.unwrap();
+    let leader = client.leader("jobs").await.unwrap().kv.unwrap();
+    assert_eq!(leader.key, first.key());
+    // Whoever sets its key without its lease takes the lock away, and leaves nothing in the way of others.
+    client.set(set(first.key())).await.unwrap();
+    first.lost().await;
+    client.lock("jobs", ttl).await.unwrap();
+    assert!(nested.is_held());
+}
+
+#[tokio::test]
+async fn who_is_refused_leaves_no_lease_behind() {
+    let port = Port::open(Limits { max_key_bytes: 30, ..Limits::default() }).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_secs(60);
+    for name in ["", "a name that makes a key that is too long"] {
+        assert!(matches!(client.lock(name, ttl).await, Err(Error::Invalid(_))), "{name}");
+    }
+    assert_eq!(client.leases(v1::LeaseListRequest::default()).await.unwrap().leases, []);
+}
+
+#[tokio::test]
+async fn a_lease_is_granted_by_the_next_endpoint_if_one_hangs() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let client = client(&[first.address.to_string(), second.address.to_string()]);
+    client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.unwrap();
+    first.script.hold();
+    let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
+    assert_eq!(client.keep_alive(granted.id).await.unwrap().ttl_ms, 60_000);
+}
+
+#[tokio::test]
+async fn an_attempt_that_is_applied_late_cannot_bring_a_lease_back() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    let client = client(&[first.address.to_string(), second.address.to_string()]);
+    let granted = client.grant(v1::GrantRequest { ttl_ms: 60_000, ..Default::default() }).await.unwrap();
+    let on_its_way = first.script.seen().into_iter().find_map(|(request, _)| match request {
+        ClientRequest::Write(Command::Grant { lease, .. }) => Some(lease.get()),
+        _ => None,
+    });
+    assert_ne!(on_its_way.expect("it was asked"), granted.id);
+}
+
+#[tokio::test]
+async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attempt_at_a_node_that_serves() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let writes = |port: &Port| {
+        port.script
+            .seen()
+            .iter()
+            .filter(|(request, _)| {
+                matches!(request, ClientRequest::Write(Command::Grant { .. } | Command::Revoke { .. }))
+            })
+            .count()
+    };
+    let grant = || v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() };
+    first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
+    let of_first = client(&[first.address.to_string()]);
+    assert!(matches!(of_first.grant(grant()).await, Err(Error::UnknownOutcome(_))));
+    assert!(matches!(of_first.revoke(7).await, Err(Error::UnknownOutcome(_))));
+    assert_eq!(writes(&first), 2);
+    first.script.hold();
+    let of_both = || client(&[first.address.to_string(), second.address.to_string()]);
+    of_both().grant(grant()).await.unwrap();
+    of_both().revoke(7).await.unwrap();
+    assert_eq!((writes(&first), writes(&second)), (2, 2));
+}
+
+#[tokio::test]
+async fn a_lease_that_nobody_can_keep_alive_is_lost_in_time() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let begun = Instant::now();
+    let lease = client.lease(Duration::from_millis(300)).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(400)).await;
+    assert!(lease.is_held(), "it was kept alive meanwhile");
+    port.script.hold();
+    lease.lost().await;
+    assert!(!lease.is_held() && begun.elapsed() >= Duration::from_millis(400));
+    port.script.release();
+    let ended = client.lease(Duration::from_secs(60)).await.unwrap();
+    client.revoke(ended.id()).await.unwrap();
+    assert_eq!(client.keep_alive(ended.id()).await.unwrap().ttl_ms, 0);
+}
+
+#[tokio::test]
+async fn pitfall_57_a_lease_is_relied_on_from_when_the_client_asked_and_not_from_when_it_heard() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_millis(1500);
+    let lease = client.lease(ttl).await.unwrap();
+    let (before, seen) = (lease.until(), port.script.seen().len());
+    port.script.hold();
+    while port.script.seen().len() == seen {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let asked = Instant::now();
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    port.script.release();
+    while lease.until() == before {
+        assert!(lease.is_held(), "it is kept alive");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    assert!(lease.until() <= asked + ttl);
+}
+
+#[tokio::test]
+async fn pitfall_57_nobody_gets_a_lock_whose_lease_is_lost() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let _first = client.campaign("jobs", "n1".into(), Duration::from_secs(60)).await.unwrap();
+    let second = client.queue("jobs", "n2".into(), Duration::from_millis(300)).await.unwrap();
+    port.script.hold();
+    let error = second.turn().await.unwrap_err();
+    assert!(error.to_string().contains("the lease was lost before its turn came"), "{error}");
+}
+
+#[tokio::test]
+async fn who_waits_for_a_lock_or_holds_it_needs_no_watch_that_speaks() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let ttl = Duration::from_millis(500);
+    let first = client.lock("jobs", ttl).await.unwrap();
+    let second = client.queue("jobs", "n2".into(), ttl).await.unwrap();
+    port.script.mute_watches();
+    let (turn, unlocked) = tokio::join!(timeout(PATIENCE, second.turn()), first.unlock());
+    unlocked.unwrap();
+    turn.expect("the lock is free").unwrap();
+    let delete = v1::DeleteRequest { key: second.key().to_owned(), ..Default::default() };
+    client.delete(delete).await.unwrap();
+    timeout(PATIENCE, second.lost()).await.expect("somebody has taken it away");
+}

@@ -1,0 +1,603 @@
+//! The client against scripted nodes and servers that break.
+
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use lograft_client::{Client, Error, Options};
+use lograft_kv::{Command, Once};
+use lograft_node::limits::Limits;
+use lograft_node::{ClientRequest, RequestError};
+use lograft_proto::v1;
+use lograft_server::scripted_node::{CLUSTER, Port};
+use lograft_types::{ClusterId, Revision};
+
+use mute_port::{MutePort, holds_a_request};
+
+mod holders;
+mod mute_port;
+
+fn client(endpoints: &[String]) -> Client {
+    Client::new(&Options { endpoints: endpoints.to_vec(), ..Options::default() }).unwrap()
+}
+
+fn set() -> v1::SetRequest {
+    v1::SetRequest { key: "k".to_owned(), value: "v".to_owned(), ..Default::default() }
+}
+
+fn get() -> v1::GetRequest {
+    v1::GetRequest { key: "k".to_owned(), ..Default::default() }
+}
+
+/// An address that nothing listens on.
+async fn dead() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    listener.local_addr().unwrap().to_string()
+}
+
+/// A server that accepts connections and breaks each one once a request has arrived; ends after `connections` of
+/// them.
+async fn breaking(connections: usize) -> (String, JoinHandle<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    const EMPTY_SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
+    let address = listener.local_addr().unwrap().to_string();
+    let server = tokio::spawn(async move {
+        for _ in 0..connections {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.write_all(EMPTY_SETTINGS).await.unwrap();
+            let mut bytes = Vec::new();
+            while !holds_a_request(&bytes) {
+                stream.read_buf(&mut bytes).await.unwrap();
+            }
+        }
+    });
+    (address, server)
+}
+
+#[tokio::test]
+async fn a_connection_that_cannot_be_made_is_tried_at_the_next_endpoint() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[dead().await, dead().await, port.address.to_string()]);
+    client.set(set()).await.unwrap();
+    assert_eq!(client.get(get()).await.unwrap().kv.unwrap().value, "v");
+    assert_eq!(client.list(v1::ListRequest::default()).await.unwrap().kvs.len(), 1);
+    assert_eq!(client.status().await.unwrap().name, "n1");
+    let gone = v1::DeleteRequest { key: "k".to_owned(), ..Default::default() };
+    assert_eq!(client.delete(gone).await.unwrap().deleted, 1);
+}
+
+#[tokio::test]
+async fn without_any_connection_each_endpoint_is_named_with_its_reason() {
+    let endpoints = [dead().await, dead().await];
+    let Err(Error::BadConnection(words)) = client(&endpoints).set(set()).await else { panic!() };
+    for endpoint in endpoints {
+        assert!(words.contains(&format!("{endpoint}: Connection refused")), "{words}");
+    }
+}
+
+/// How the requests were marked that a node got.
+fn marks(port: &Port) -> Vec<Once> {
+    let mark = |(request, _): (ClientRequest, u64)| match request {
+        ClientRequest::Write(Command::Once(once, _)) => Some(once),
+        _ => None,
+    };
+    port.script.seen().into_iter().filter_map(mark).collect()
+}
+
+fn ids(port: &Port) -> Vec<String> {
+    marks(port).into_iter().map(|once| once.id).collect()
+}
+
+#[tokio::test]
+async fn pitfall_52_a_write_whose_response_is_lost_is_sent_again_with_its_id() {
+    let (lost, slow, port) = (
+        Port::open(Limits::default()).await,
+        Port::open(Limits::default()).await,
+        Port::open(Limits::default()).await,
+    );
+    let (broken, _server) = breaking(1).await;
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    slow.script.hold();
+    let endpoints = [&lost.address, &slow.address, &port.address].map(ToString::to_string);
+    let client = patient(&[&[broken], &endpoints[..]].concat(), Duration::from_secs(30));
+    client.set(set()).await.unwrap();
+    let id = ids(&lost);
+    assert!(id.len() == 1 && id[0].len() == 32, "{id:?}");
+    assert_eq!((ids(&slow), ids(&port)), (id.clone(), id));
+}
+
+#[tokio::test]
+async fn a_write_says_how_old_it_is_only_when_it_comes_again() {
+    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let client = client(&[&lost.address, &port.address].map(ToString::to_string));
+    client.set(set()).await.unwrap();
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    client.set(set()).await.unwrap();
+    let issued = |port: &Port| -> Vec<_> { marks(port).into_iter().map(|once| once.issued).collect() };
+    assert_eq!(issued(&lost), [None, None], "a client that was idle knows old revisions only");
+    assert_eq!(issued(&port), [Some(Revision::new(2))], "that of the first write");
+}
+
+#[tokio::test]
+async fn pitfall_51_a_write_that_is_refused_when_it_comes_again_may_have_been_applied_before() {
+    let (lost, full) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    full.script.fail_with(RequestError::DiskFull { node: "n2".to_owned() });
+    let result = client(&[&lost.address, &full.address].map(ToString::to_string)).set(set()).await;
+    assert!(matches!(result, Err(Error::UnknownOutcome(_))), "{result:?}");
+    assert_eq!(marks(&full).len(), 1);
+}
+
+#[tokio::test]
+async fn a_write_that_is_too_old_to_know_is_not_sent_in_vain() {
+    let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let client = client(&[&lost.address, &port.address].map(ToString::to_string));
+    client.set(set()).await.unwrap();
+    lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    port.script.forget_ids();
+    let Err(Error::UnknownOutcome(words)) = client.set(set()).await else { panic!() };
+    assert!(words.contains("too old to know"), "{words}");
+    assert_eq!(marks(&port).len(), 1);
+}
+
+#[tokio::test]
+async fn a_cluster_that_does_not_know_ids_yet_gets_a_write_without() {
+    let port = Port::open(Limits::default()).await;
+    port.script.refuse_ids();
+    client(&[port.address.to_string()]).set(set()).await.unwrap();
+    assert_eq!((ids(&port).len(), port.script.seen().len()), (1, 2));
+    let marked = v1::SetRequest { request_id: "mine".to_owned(), ..set() };
+    let options = Options {
+        endpoints: vec![port.address.to_string()],
+        command_timeout: Duration::from_millis(200),
+        ..Options::default()
+    };
+    let refused = Client::new(&options).unwrap().set(marked).await;
+    assert!(matches!(refused, Err(Error::Failed(_))), "who chose an id relies on it: {refused:?}");
+}
+
+#[tokio::test]
+async fn a_read_goes_on_to_an_endpoint_that_serves() {
+    let port = Port::open(Limits::default()).await;
+    let leaderless = Port::open(Limits::default()).await;
+    leaderless.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5 });
+    let (broken, _server) = breaking(1).await;
+    let client = client(&[broken, leaderless.address.to_string(), port.address.to_string()]);
+    assert_eq!(client.get(get()).await.unwrap().kv, None);
+    assert_eq!((leaderless.script.seen().len(), port.script.seen().len()), (1, 1));
+}
+
+/// A client whose calls have time on any machine, but not enough to wait for an endpoint that hangs.
+fn patient(endpoints: &[String], dial_timeout: Duration) -> Client {
+    let command_timeout = Duration::from_secs(30);
+    let endpoints = endpoints.to_vec();
+    Client::new(&Options { endpoints, dial_timeout, command_timeout, ..Options::default() }).unwrap()
+}
+
+#[tokio::test]
+async fn a_read_does_not_wait_for_an_endpoint_that_hangs() {
+    let mute = MutePort::open().await;
+    let held = Port::open(Limits::default()).await;
+    held.script.hold();
+    let port = Port::open(Limits::default()).await;
+    let endpoints = [mute.address.clone(), held.address.to_string(), port.address.to_string()];
+    let client = patient(&endpoints, Duration::from_secs(30));
+    assert_eq!(client.get(get()).await.unwrap().kv, None);
+    assert_eq!((held.script.seen().len(), port.script.seen().len()), (1, 1));
+    client.get(get()).await.unwrap();
+    assert_eq!(
+        (held.script.seen().len(), port.script.seen().len()),
+        (1, 2),
+        "it stays with the one that answers"
+    );
+}
+
+#[tokio::test]
+async fn a_write_goes_past_an_endpoint_that_hangs_and_nothing_of_it_leaves_there() {
+    for dial_timeout in [Duration::from_millis(100), Duration::from_secs(30)] {
+        let mute = MutePort::open().await;
+        let port = Port::open(Limits::default()).await;
+        let client = patient(&[mute.address.clone(), port.address.to_string()], dial_timeout);
+        client.set(set()).await.unwrap();
+        assert_eq!(port.script.seen().len(), 1);
+        drop(client);
+        assert!(!mute.got_a_request().await, "the write left for the endpoint that hangs");
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_nobody_answers_in_time_has_an_unknown_outcome() {
+    let held = Port::open(Limits::default()).await;
+    held.script.hold();
+    let command_timeout = Duration::from_secs(1);
+    let options =
+        Options { endpoints: vec![held.address.to_string()], command_timeout, ..Options::default() };
+    let Err(Error::UnknownOutcome(words)) = Client::new(&options).unwrap().set(set()).await else { panic!() };
+    let expected = format!("outcome unknown: {}: no response within 1s: ", held.address);
+    assert!(words.starts_with(&expected), "{words}");
+}
+
+#[tokio::test]
+async fn an_error_names_each_endpoint_and_what_happened_there() {
+    let (dead, mute) = (dead().await, MutePort::open().await);
+    let client = patient(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
+    let expected = format!(
+        "{dead}: Connection refused (os error 111); {}: connected, but nothing was answered within 100ms",
+        mute.address
+    );
+    assert_eq!(client.set(set()).await, Err(Error::BadConnection(expected.clone())));
+    assert_eq!(client.get(get()).await, Err(Error::BadConnection(expected)));
+
+    let leaderless = Port::open(Limits::default()).await;
+    let why = RequestError::ReadTimedOut { waited_ms: 5 };
+    leaderless.script.fail_with(why.clone());
+    let client = patient(&[leaderless.address.to_string(), dead.clone()], Duration::from_secs(30));
+    let expected = format!("{}: {why}; {dead}: Connection refused (os error 111)", leaderless.address);
+    assert_eq!(client.get(get()).await, Err(Error::Failed(expected)));
+}
+
+#[tokio::test]
+async fn what_a_node_refuses_for_now_goes_to_the_next_endpoint() {
+    let (stopping, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let endpoints = [stopping.address.to_string(), port.address.to_string()];
+    for error in [RequestError::ShuttingDown, RequestError::Replaced] {
+        stopping.script.fail_with(error);
+        client(&endpoints).set(set()).await.unwrap();
+        client(&endpoints).get(get()).await.unwrap();
+    }
+    assert_eq!((stopping.script.seen().len(), port.script.seen().len()), (4, 4));
+}
+
+#[tokio::test]
+async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
+    let (mut home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
+    let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
+    let options = Options { endpoints, command_timeout: Duration::from_secs(1), ..Options::default() };
+    let client = Client::new(&options).unwrap();
+    client.set(set()).await.unwrap();
+    home.begin_shutdown();
+    home.ended().await;
+    for result in [client.set(set()).await.map(drop), client.get(get()).await.map(drop)] {
+        let Err(Error::Failed(words)) = result else { panic!("{result:?}") };
+        assert!(words.contains("is of cluster 8") && words.contains("for cluster 193"), "{words}");
+    }
+    assert_eq!(other.script.seen(), []);
+}
+
+#[tokio::test]
+async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_cluster() {
+    let (mut wiped, home) = (Port::open_in(CLUSTER).await, Port::open_in(CLUSTER).await);
+    let address = wiped.address;
+    let client = patient(&[address.to_string(), home.address.to_string()], Duration::from_secs(30));
+    client.set(set()).await.unwrap();
+    wiped.begin_shutdown();
+    wiped.ended().await;
+    let stray = Port::open_in_at(ClusterId::new(8), address).await;
+    client.set(set()).await.unwrap();
+    assert_eq!((stray.script.seen().len(), home.script.seen().len()), (0, 1));
+}
+
+#[tokio::test]
+async fn a_client_takes_another_cluster_once_all_of_its_endpoints_are_of_it() {
+    let mut lost = Port::open_in(CLUSTER).await;
+    let address = lost.address;
+    let client = patient(&[address.to_string()], Duration::from_secs(30));
+    client.set(set()).await.unwrap();
+    lost.begin_shutdown();
+    lost.ended().await;
+    let new = Port::open_in_at(ClusterId::new(8), address).await;
+    client.set(set()).await.unwrap();
+    assert_eq!(new.script.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn what_a_watch_hears_says_nothing_about_other_endpoints() {
+    let (home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
+    let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
+    let options = Options { endpoints, command_timeout: Duration::from_millis(200), ..Options::default() };
+    let client = Client::new(&options).unwrap();
+    let neighbour = patient(&[home.address.to_string()], Duration::from_secs(30));
+    let mut watch = client.watch(v1::WatchRequest::default());
+    watch.next().await.unwrap();
+    for _ in 0..4 {
+        // The client looks for another endpoint, and may be at the other cluster's when its watch hears something.
+        home.script.fail_with(RequestError::ShuttingDown);
+        client.set(set()).await.unwrap_err();
+        home.script.recover();
+        neighbour.set(set()).await.unwrap();
+        while watch.next().await.unwrap().events.is_empty() {}
+    }
+    assert_eq!(other.script.seen(), []);
+}
+
+#[tokio::test]
+async fn a_node_that_refuses_for_now_is_asked_again() {
+    let port = Port::open(Limits::default()).await;
+    port.script.fail_with(RequestError::ShuttingDown);
+    let script = port.script.clone();
+    let client = patient(&[port.address.to_string()], Duration::from_secs(30));
+    let back = tokio::spawn(async move {
+        while script.seen().len() < 3 {
+            tokio::task::yield_now().await;
+        }
+        script.recover();
+    });
+    client.set(set()).await.unwrap();
+    back.await.unwrap();
+    assert!(port.script.seen().len() > 3);
+}
+
+#[tokio::test]
+async fn a_node_that_refused_for_now_and_is_gone_is_waited_for() {
+    let mut port = Port::open(Limits::default()).await;
+    port.script.fail_with(RequestError::ShuttingDown);
+    let command_timeout = Duration::from_millis(500);
+    let options =
+        Options { endpoints: vec![port.address.to_string()], command_timeout, ..Options::default() };
+    let client = Client::new(&options).unwrap();
+    let begun = Instant::now();
+    let written = tokio::spawn(async move { client.set(set()).await });
+    while port.script.seen().is_empty() {
+        tokio::task::yield_now().await;
+    }
+    port.begin_shutdown();
+    port.ended().await;
+    assert!(matches!(written.await.unwrap(), Err(Error::BadConnection(_))));
+    assert!(begun.elapsed() > command_timeout / 4, "given up after {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn what_can_be_tried_in_vain_only_is_not_tried_again() {
+    let (full, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    full.script.fail_with(RequestError::DiskFull { node: "n1".to_owned() });
+    let client = client(&[full.address.to_string(), port.address.to_string()]);
+    assert!(matches!(client.set(set()).await, Err(Error::Failed(_))));
+    assert_eq!((full.script.seen().len(), port.script.seen().len()), (1, 0));
+}
+
+#[tokio::test]
+async fn leadership_is_moved_by_one_request() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[dead().await, port.address.to_string()]);
+    let moved = client.transfer_leadership(String::new()).await.unwrap();
+    assert_eq!(moved.leader_id, lograft_server::scripted_node::NODE.get());
+    port.script.fail_with(RequestError::NotHandedOver("n2 is too far behind".to_owned()));
+    let why = "not handed over: n2 is too far behind".to_owned();
+    assert_eq!(client.transfer_leadership(String::new()).await, Err(Error::Failed(why)));
+    // Each begins with a look at the rights.
+    let begun = port.script.seen().into_iter().filter(|(request, _)| *request == ClientRequest::Barrier);
+    assert_eq!(begun.count(), 2);
+}
+
+#[tokio::test]
+async fn a_change_of_the_members_is_never_sent_again_once_it_may_have_been_made() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[dead().await, port.address.to_string()]);
+    assert_eq!(client.member_list(false).await.unwrap().members.len(), 3);
+    let remove = v1::RemoveMember { member: "n2".to_owned() };
+    let remove =
+        || vec![v1::MemberChange { change: Some(v1::member_change::Change::Remove(remove.clone())) }];
+    assert_eq!(client.member_change(remove()).await.unwrap().members.len(), 3);
+    let asked = port.script.seen().len();
+    for (error, expected) in [
+        (
+            RequestError::NotChanged("n2 is no member".to_owned()),
+            Error::Failed("not changed: n2 is no member".to_owned()),
+        ),
+        (
+            RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() },
+            Error::UnknownOutcome(
+                RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() }.to_string(),
+            ),
+        ),
+    ] {
+        port.script.fail_with(error);
+        assert_eq!(client.member_change(remove()).await, Err(expected));
+    }
+    assert_eq!(port.script.seen().len(), asked + 2);
+}
+
+#[tokio::test]
+async fn a_connection_lost_between_two_writes_is_made_again() {
+    let mut port = Port::open(Limits::default()).await;
+    let other = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string(), other.address.to_string()]);
+    client.set(set()).await.unwrap();
+    port.begin_shutdown();
+    port.ended().await;
+    // The first call may find the connection lost, but then its outcome is unknown; the second one succeeds.
+    match client.set(set()).await {
+        Ok(_) => {}
+        Err(Error::UnknownOutcome(_)) => drop(client.set(set()).await.unwrap()),
+        Err(error) => panic!("{error:?}"),
+    }
+    assert_eq!(other.script.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn a_write_without_an_answer_in_time_is_unknown_and_a_read_just_failed() {
+    let port = Port::open(Limits::default()).await;
+    port.script.hold();
+    let options = Options {
+        endpoints: vec![port.address.to_string()],
+        command_timeout: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let client = Client::new(&options).unwrap();
+    assert!(matches!(client.set(set()).await, Err(Error::UnknownOutcome(_))));
+    assert!(matches!(client.get(get()).await, Err(Error::Failed(_))));
+}
+
+#[tokio::test]
+async fn errors_tell_what_a_caller_can_act_on() {
+    let port = Port::open(Limits::default()).await;
+    // A request that is refused for now is sent again until the timeout.
+    let command_timeout = Duration::from_millis(100);
+    let endpoints = vec![port.address.to_string()];
+    let client = Client::new(&Options { endpoints, command_timeout, ..Options::default() }).unwrap();
+    let empty = v1::SetRequest { value: "v".to_owned(), ..Default::default() };
+    let invalid = Error::Invalid("key is 0 bytes, the minimum is 1".to_owned());
+    assert_eq!(client.set(empty).await, Err(invalid.clone()));
+    assert_eq!(client.get(v1::GetRequest::default()).await, Err(invalid));
+    let conditional = v1::SetRequest { if_mod_revision: Some(4), ..set() };
+    let Err(Error::ConditionFailed { found, message }) = client.set(conditional).await else { panic!() };
+    assert_eq!(found, 0);
+    assert!(message.ends_with("if_mod_revision is 4, but there is no such key (0)"), "{message}");
+    for error in [
+        RequestError::NoLeader { waited_ms: 5000 },
+        RequestError::Overloaded { what: "max-pending-requests", limit: 4096 },
+        RequestError::Replaced,
+        RequestError::ShuttingDown,
+    ] {
+        port.script.fail_with(error.clone());
+        let Err(Error::Failed(said)) = client.set(set()).await else { panic!("{error}") };
+        // The node tells how long it waited for one attempt, and the client how long all of them took.
+        assert!(said.starts_with(&error.to_string()), "{said}");
+    }
+    let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
+    port.script.fail_with(unknown.clone());
+    assert_eq!(client.set(set()).await, Err(Error::UnknownOutcome(unknown.to_string())));
+}
+
+#[tokio::test]
+async fn every_endpoint_is_asked_for_its_status() {
+    let (one, two) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    let endpoints = [one.address.to_string(), dead().await, two.address.to_string()];
+    let statuses = client(&endpoints).statuses().await;
+    let answered: Vec<_> =
+        statuses.iter().map(|(endpoint, status)| (endpoint.as_str(), status.is_ok())).collect();
+    let expected: Vec<_> = endpoints.iter().map(String::as_str).zip([true, false, true]).collect();
+    assert_eq!(answered, expected);
+    assert!(matches!(statuses[1].1, Err(Error::BadConnection(_))));
+
+    let mute = MutePort::open().await;
+    let held = Options {
+        endpoints: vec![mute.address.clone(), one.address.to_string()],
+        command_timeout: Duration::from_millis(200),
+        ..Options::default()
+    };
+    let statuses = Client::new(&held).unwrap().statuses().await;
+    let Err(Error::BadConnection(words)) = &statuses[0].1 else { panic!("{statuses:?}") };
+    assert!(words.starts_with(&format!("{}: connected, but nothing was answered", mute.address)), "{words}");
+}
+
+#[tokio::test]
+async fn calls_may_run_on_other_tasks() {
+    let port = Port::open(Limits::default()).await;
+    let client = std::sync::Arc::new(client(&[port.address.to_string()]));
+    let calls: Vec<_> = (0..8)
+        .map(|_| {
+            let client = client.clone();
+            tokio::spawn(async move { client.set(set()).await })
+        })
+        .collect();
+    for call in calls {
+        call.await.unwrap().unwrap();
+    }
+}
+
+#[test]
+fn endpoints_that_are_no_addresses_are_invalid() {
+    // The tests of the configuration, which uses the same parser, cover what a URL may look like.
+    for (endpoint, why) in [("https://h:1", "--cacert"), ("h", "no port"), ("h:0", "port 0"), ("", "no port")]
+    {
+        let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
+        let Err(Error::Invalid(said)) = Client::new(&options) else { panic!("{endpoint:?}") };
+        assert!(said.starts_with("endpoint ") && said.contains(why), "{said}");
+    }
+    let none = Options { endpoints: Vec::new(), ..Options::default() };
+    assert_eq!(Client::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".to_owned()));
+    for endpoint in ["h:1", "http://h:1", "http://h:1/", "[::1]:2379", "127.0.0.1:2379"] {
+        let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
+        assert!(Client::new(&options).is_ok(), "{endpoint}");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_goes_on_at_another_endpoint_where_it_was() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    // Both have the same changes, as the nodes of a cluster do.
+    let write = async || {
+        for port in [&first, &second] {
+            client(&[port.address.to_string()]).set(set()).await.unwrap();
+        }
+    };
+    write().await;
+    let watching = client(&[first.address.to_string(), second.address.to_string()]);
+    let mut watch = watching.watch(v1::WatchRequest::default());
+    assert_eq!(watch.next().await.unwrap().complete_revision, 2);
+    write().await;
+    let revisions = |response: v1::WatchResponse| -> Vec<u64> {
+        response.events.into_iter().map(|event| event.kv.unwrap().mod_revision).collect()
+    };
+    assert_eq!(revisions(watch.next().await.unwrap()), [3]);
+    first.script.close_feed();
+    write().await;
+    write().await;
+    let mut told = Vec::new();
+    while told.len() < 2 {
+        told.extend(revisions(watch.next().await.unwrap()));
+    }
+    assert_eq!(told, [4, 5]);
+}
+
+#[tokio::test]
+async fn pitfall_120_a_watch_that_was_told_a_part_of_what_is_there_starts_over_elsewhere() {
+    /// Each fills a response, and all are more than is sent ahead.
+    const KEYS: usize = 60;
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    for port in [&first, &second] {
+        let writer = client(&[port.address.to_string()]);
+        for key in 0..KEYS {
+            let large = v1::SetRequest { key: format!("{key:02}"), value: "x".repeat(100_000), ..set() };
+            writer.set(large).await.unwrap();
+        }
+    }
+    let watching = client(&[first.address.to_string(), second.address.to_string()]);
+    let mut watch = watching.watch(v1::WatchRequest { initial: true, ..Default::default() });
+    let begun = watch.next().await.unwrap();
+    assert_eq!((begun.restart, begun.complete_revision, &*begun.position), (true, 0, "0-61"));
+    first.script.close_feed();
+    let (mut keys, mut restarts) = (begun.events.len(), 0);
+    loop {
+        let response = watch.next().await.unwrap();
+        if response.restart {
+            (keys, restarts) = (0, restarts + 1);
+        }
+        keys += response.events.len();
+        if response.complete_revision > 0 {
+            break;
+        }
+    }
+    assert_eq!((keys, restarts), (KEYS, 1));
+}
+
+#[tokio::test]
+async fn a_watch_leaves_a_node_that_says_nothing() {
+    let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
+    client(&[second.address.to_string()]).set(set()).await.unwrap();
+    let watching = client(&[first.address.to_string(), second.address.to_string()]);
+    let mut watch = watching.watch(v1::WatchRequest::default()).with_silence(Duration::from_millis(100));
+    assert_eq!(watch.next().await.unwrap().complete_revision, 1);
+    let next = watch.next().await.unwrap();
+    assert_eq!((next.events.len(), next.complete_revision), (1, 2), "only the second node has it");
+}
+
+#[tokio::test]
+async fn a_watch_says_what_is_wrong_with_it_or_that_nobody_serves_it() {
+    let port = Port::open(Limits::default()).await;
+    let client = client(&[port.address.to_string()]);
+    let wrong = v1::WatchRequest { initial: true, from_revision: 1, ..Default::default() };
+    assert!(matches!(client.watch(wrong).next().await, Err(Error::Invalid(_))));
+    let options = Options {
+        endpoints: vec![dead().await],
+        command_timeout: Duration::from_millis(100),
+        ..Options::default()
+    };
+    let lost = Client::new(&options).unwrap();
+    let error = lost.watch(v1::WatchRequest::default()).next().await.unwrap_err();
+    assert!(matches!(&error, Error::BadConnection(_)) && error.may_pass(), "{error}");
+}

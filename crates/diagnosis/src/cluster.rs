@@ -1,0 +1,597 @@
+//! The nodes of one cluster, and what is wrong with them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{
+    CERTIFICATE_EXPIRED, DISK_SLOW, Finding, Grade, Inquiry, NO_LEADER, NO_MAJORITY, SLOW_FLUSH, see,
+};
+use crate::{Error, v1};
+use lograft_net::tls::EXPIRED;
+use lograft_types::HttpUrl;
+
+/// A member that lags by more entries may be too slow, or cut off.
+const FAR_BEHIND: u64 = 10_000;
+
+/// Clocks that differ by more are reported. A node asks the others at the same time, and waits less than a second.
+const FAR_APART: Duration = Duration::from_secs(2);
+
+/// Advice for members that run but cannot reach each other. Without a leader, `lograft member update` does not work.
+const ADDRESSES_CHANGED: &str = "if their addresses have changed, restart each member with the current peer URLs of all in --initial-cluster";
+
+/// The nodes of one cluster.
+#[derive(Default)]
+pub(super) struct Cluster<'a> {
+    /// Those that have answered, and where.
+    pub(super) answers: Vec<(&'a str, &'a v1::StatusResponse)>,
+    /// Everybody who was asked.
+    pub(super) asked: Vec<Inquiry<'a>>,
+}
+
+impl<'a> Cluster<'a> {
+    /// Every status that is known. What nodes say themselves comes first.
+    fn statuses(&self) -> impl Iterator<Item = &'a v1::StatusResponse> {
+        let own = self.answers.iter().map(|(_, status)| *status);
+        own.chain(self.others().filter_map(|(_, other)| other.status.as_ref()))
+    }
+
+    /// How members have answered others, with the name of who asked.
+    fn others(&self) -> impl Iterator<Item = (&'a str, &'a v1::OtherMember)> {
+        let of_node = |(_, status): &(&str, &'a v1::StatusResponse)| {
+            let status: &'a v1::StatusResponse = status;
+            status.others.iter().map(|other| (status.name.as_str(), other))
+        };
+        self.answers.iter().flat_map(of_node)
+    }
+
+    fn status_of(&self, id: u64) -> Option<&'a v1::StatusResponse> {
+        self.statuses().find(|status| node_id(status) == id)
+    }
+
+    /// The members as of the newest configuration that any node knows.
+    pub(super) fn members(&self) -> &'a [v1::Member] {
+        self.newest().map(|status| status.members.as_slice()).unwrap_or_default()
+    }
+
+    pub(super) fn newest(&self) -> Option<&'a v1::StatusResponse> {
+        self.statuses().max_by_key(|status| (status.configuration_index, status.commit_index))
+    }
+
+    /// The name of a member, or its id if no node knows it.
+    pub(super) fn name(&self, id: u64) -> String {
+        let member = self.members().iter().find(|member| member.id == id);
+        member.map_or_else(|| id.to_string(), |member| member.name.clone())
+    }
+
+    /// Where clients reach a member, as far as any node knows.
+    pub(super) fn endpoints_of(&self, id: u64) -> BTreeSet<String> {
+        let known = self.statuses().flat_map(|status| &status.members).filter(|member| member.id == id);
+        let urls = known.flat_map(|member| &member.client_urls);
+        urls.filter_map(|url| Some(HttpUrl::parse_endpoint(url).ok()?.endpoint())).collect()
+    }
+
+    /// Which member gives this address to its clients, or has this name.
+    pub(super) fn member_at(&self, at: &str) -> Option<&'a v1::Member> {
+        let at = HttpUrl::parse_endpoint(at).map_or_else(|_| at.to_owned(), |url| url.endpoint());
+        self.members().iter().find(|member| member.name == at || self.endpoints_of(member.id).contains(&at))
+    }
+
+    /// The members that do not answer, and nobody knows where clients reach them.
+    pub(super) fn without_address(&self) -> Vec<&'a str> {
+        let is_hidden = |member: &&'a v1::Member| {
+            self.status_of(member.id).is_none() && self.endpoints_of(member.id).is_empty()
+        };
+        self.members().iter().filter(is_hidden).map(|member| member.name.as_str()).collect()
+    }
+
+    /// Whether this member was added, and has not run yet.
+    pub(super) fn awaits(&self, name: &str) -> bool {
+        self.members().iter().any(|member| member.name == name && has_not_run(member))
+    }
+
+    /// The leader of the latest term, and that term. One of an earlier term does not know yet that it was replaced.
+    pub(super) fn leader(&self) -> Option<(u64, u64)> {
+        let known = self.statuses().filter(|status| status.leader_id != 0);
+        let latest = known.max_by_key(|status| (term(status), status.role == "leader"))?;
+        Some((latest.leader_id, term(latest)))
+    }
+
+    /// Whether all members that answer agree who leads, and so does the leader, who has a majority.
+    pub(super) fn is_settled(&self) -> bool {
+        let Some((leader, _)) = self.leader() else { return false };
+        let leads = self.status_of(leader).is_some_and(|status| status.role == "leader");
+        let mut running = self.members().iter().filter_map(|member| self.status_of(member.id));
+        leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
+    }
+
+    /// In the middle of a change, those who stay need a majority of their own. If they lack it, only they count.
+    fn voters(&self) -> Voters<'a> {
+        let staying = self.voters_among(|member| !member.leaving);
+        if staying.is_lost() { staying } else { self.voters_among(|_| true) }
+    }
+
+    fn voters_among(&self, counts: impl Fn(&v1::Member) -> bool) -> Voters<'a> {
+        let all: Vec<_> = self.members().iter().filter(|member| !member.learner && counts(member)).collect();
+        let is_running = |member: &&v1::Member| self.status_of(member.id).is_some();
+        let (running, missing): (Vec<_>, Vec<_>) = all.iter().copied().partition(is_running);
+        let is_down = |member: &&v1::Member| self.silence(member).is_some_and(|silence| silence.is_down());
+        let silent = missing.into_iter().filter(is_down).collect();
+        Voters { count: all.len(), running, silent }
+    }
+
+    /// Everything that is found, in the order of the members.
+    pub(super) fn judge(&self) -> Vec<Finding> {
+        let (members, voters, leader) = (self.members(), self.voters(), self.leader());
+        let mut findings = vec![self.of_leader(&voters, leader)];
+        for member in members {
+            match self.status_of(member.id) {
+                Some(status) => findings.extend(self.of_running(member, status, leader)),
+                None => findings.extend(self.of_silent(member, voters.is_lost())),
+            }
+            let knows_of_losses = |status: &v1::StatusResponse| {
+                status.members.iter().any(|known| known.id == member.id && known.losses > 0)
+            };
+            findings.extend(self.of_copy(member));
+            if self.statuses().any(knows_of_losses) {
+                let name = &member.name;
+                let text = format!(
+                    "the disk of {name} has lost data: give it another disk, and `lograft member replace {name}`"
+                );
+                findings.push(Finding::wrong(text).of(name));
+            }
+        }
+        if voters.count > 0 && voters.count % 2 == 0 {
+            findings.push(Finding::warning(format!(
+                "{} voters bear no more failures than {}: add a member, or remove one",
+                voters.count,
+                voters.count - 1
+            )));
+        }
+        findings.extend(self.of_strangers(leader));
+        findings.extend(self.of_states());
+        findings.extend(self.of_clocks());
+        let versions: BTreeSet<_> = self.statuses().map(|status| status.version.as_str()).collect();
+        if versions.len() > 1 {
+            let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
+            findings.push(Finding::warning(format!("the nodes run {versions}: finish the upgrade")));
+        }
+        findings
+    }
+
+    /// Whether writes are served, and by whom.
+    fn of_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
+        let (count, majority, running) = (voters.count, voters.majority(), voters.running.len());
+        let silent: Vec<_> = voters.silent.iter().map(|member| member.name.as_str()).collect();
+        let silent = silent.join(" or ");
+        if voters.is_lost() {
+            // Who answers only here may be cut off from others that run.
+            let is_alone =
+                voters.silent.iter().all(|member| matches!(self.silence(member), Some(Silence::There(..))));
+            let text = match (leader, voters.running.as_slice()) {
+                (Some((leader, _)), _) => format!(
+                    "{} leads, but only {running} of {count} voters answered, and {majority} must run: bring back {silent}",
+                    self.name(leader)
+                ),
+                (None, [one]) if is_alone => format!(
+                    "{} reaches no majority of the {count} voters, so it knows no leader and takes no writes: start {silent}, \
+                     or, if they run, look at the network and the certificates between them",
+                    one.name
+                ),
+                (None, _) => format!(
+                    "no majority runs, so there is no leader and nothing is written: {majority} of {count} voters must run, \
+                     and {running} answered: bring back {silent}, and all goes on where it was; only if their disks are lost \
+                     for good, `lograft backup --serializable FILE` takes what is left"
+                ),
+            };
+            let moved = if is_alone { format!("; {ADDRESSES_CHANGED}") } else { String::new() };
+            return Finding::wrong(text + &moved + &see(NO_MAJORITY));
+        }
+        if let Some((leader, term)) = leader {
+            return Finding::ok(format!("{} leads {count} voters in term {term}", self.name(leader)));
+        }
+        if running < majority {
+            let answering: BTreeSet<_> =
+                self.answers.iter().map(|(_, status)| status.name.as_str()).collect();
+            return Finding::wrong(format!(
+                "{}: no leader is known, so no write is taken: {majority} of {count} voters must run and reach each other; \
+                 `lograft doctor` asks all of them",
+                answering.into_iter().collect::<Vec<_>>().join(" and "),
+            ));
+        }
+        let of_one = |one: &&v1::Member| {
+            let others = voters.running.iter();
+            others.filter_map(|other| self.between(&one.name, &other.name)).collect::<Vec<_>>()
+        };
+        Finding::wrong(format!(
+            "there is no leader, although {running} of {count} voters run: they must reach each other at their peer ports; \
+             {ADDRESSES_CHANGED}; their logs say more{}",
+            in_brackets(&voters.running.iter().flat_map(of_one).collect::<Vec<_>>())
+        ))
+    }
+
+    /// Why nobody got an answer from a member; `None` if nobody has asked it.
+    fn silence(&self, member: &v1::Member) -> Option<Silence<'a>> {
+        let mut failed = self.asked.iter().filter_map(failure);
+        let here = failed.find(|(at, _)| self.member_at(at).is_some_and(|found| found.id == member.id));
+        here.map(|(_, error)| Silence::Here(error)).or_else(|| {
+            let mut there = self.others();
+            let (by, other) =
+                there.find(|(_, other)| other.name == member.name && !other.error.is_empty())?;
+            Some(Silence::There(by, &other.error))
+        })
+    }
+
+    fn of_silent(&self, member: &v1::Member, is_lost: bool) -> Option<Finding> {
+        let (silence, name) = (self.silence(member)?, &member.name);
+        let text = if has_not_run(member) {
+            format!(
+                "{name} was added, and has not run yet: start it with the command that `lograft member add` or `replace` \
+                 printed, and a new data directory ({})",
+                silence.why()
+            )
+        } else {
+            // Without a majority, the members cannot change.
+            silence.told(name, !is_lost)
+        };
+        let text = match self.known_to_leader(member).filter(|_| member.learner) {
+            Some((_, lag)) => format!("{text}; it is a learner without a vote, and lags by {lag} entries"),
+            None => text,
+        };
+        Some(Finding::wrong(text).of(name))
+    }
+
+    /// What the leader knows of a member, and by how many entries its log lags.
+    fn known_to_leader(&self, member: &v1::Member) -> Option<(&'a v1::Member, u64)> {
+        let leader = self.statuses().find(|status| status.role == "leader")?;
+        let known = leader.members.iter().find(|known| known.id == member.id)?;
+        Some((known, leader.last_index.saturating_sub(known.match_index)))
+    }
+
+    /// A member that runs. `leader`: who leads, and in which term.
+    fn of_running(
+        &self,
+        member: &v1::Member,
+        status: &v1::StatusResponse,
+        leader: Option<(u64, u64)>,
+    ) -> Vec<Finding> {
+        let mut findings = self.of_reach(member);
+        findings.extend(self.of_level(status).or_else(|| self.of_following(member, status, leader)));
+        findings.extend(Self::of_machine(&member.name, status));
+        findings.extend(self.of_progress(member, status));
+        findings.into_iter().map(|finding| finding.of(&member.name)).collect()
+    }
+
+    /// Where a member that runs answers, and where it does not.
+    fn of_reach(&self, member: &v1::Member) -> Vec<Finding> {
+        let name = &member.name;
+        let mut findings = Vec::new();
+        match self.answers.iter().find(|(_, status)| node_id(status) == member.id) {
+            // A member's name is no address.
+            Some((at, _)) if at == name => findings.push(Finding::ok(format!("{name} answers"))),
+            Some((at, _)) => findings.push(Finding::ok(format!("{name} answers at {at}"))),
+            None => findings.push(Finding::ok(format!("{name} runs, as another member says"))),
+        }
+        for asked in &self.asked {
+            let Some((at, error)) = failure(asked) else { continue };
+            if self.member_at(at).is_none_or(|found| found.id != member.id) {
+                continue;
+            }
+            let has_expired = error.to_string().contains(EXPIRED);
+            let text = if has_expired {
+                Silence::Here(error).told(name, false)
+            } else {
+                format!(
+                    "{name} runs, but does not answer here at {at} ({error}): is that its address, and does the network let \
+                     you through?"
+                )
+            };
+            // A member that was only found may be in a network of its own.
+            let grade = if asked.is_named || has_expired { Grade::Wrong } else { Grade::Warning };
+            findings.push(Finding { grade, member: None, text });
+        }
+        findings
+    }
+
+    /// A member that was started with an older version than the cluster needs.
+    fn of_level(&self, status: &v1::StatusResponse) -> Option<Finding> {
+        let own = status.members.iter().find(|member| member.id == node_id(status))?.feature_level;
+        let needed = self.statuses().map(|status| status.feature_level).max()?;
+        (own < needed).then(|| {
+            Finding::wrong(format!(
+                "{} runs version {} with feature level {own}, and the cluster uses {needed}, so the others refuse it: start it \
+                 with a newer version",
+                status.name, status.version
+            ))
+        })
+    }
+
+    /// Whether a member that runs follows the leader.
+    fn of_following(
+        &self,
+        member: &v1::Member,
+        status: &v1::StatusResponse,
+        leader: Option<(u64, u64)>,
+    ) -> Option<Finding> {
+        let name = &member.name;
+        match leader {
+            // Nobody obeys the copy, and it needs no advice but to go.
+            _ if !self.copy_urls(member.id).is_empty() => None,
+            Some((leader, term)) if status.leader_id != leader => {
+                let leader = self.name(leader);
+                let knows = match status.leader_id {
+                    0 => "knows no leader".to_owned(),
+                    other => format!("still follows {} as its leader", self.name(other)),
+                };
+                let reasons = [self.between(name, &leader), self.between(&leader, name)];
+                Some(Finding::wrong(format!(
+                    "{name} {knows}, so it takes no writes: {leader} leads in term {term}, and both must reach each other at \
+                     their peer ports: look at the addresses, the network and the certificates between them, and at the log of \
+                     {name}{}{}",
+                    in_brackets(&reasons.into_iter().flatten().collect::<Vec<_>>()),
+                    see(NO_LEADER)
+                )))
+            }
+            _ => self.of_address(member),
+        }
+    }
+
+    /// What a node says about its own disk and settings.
+    fn of_machine(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
+        let mut findings = super::write_blockers::findings(name, status);
+        for warning in &status.warnings {
+            let grade = if warning.contains(EXPIRED) { Grade::Wrong } else { Grade::Warning };
+            findings.push(Finding { grade, member: None, text: format!("{name}: {warning}") });
+        }
+        let flushes = status.latencies.iter().find(|latency| latency.stage == "flush");
+        let flushes = Duration::from_micros(flushes.map_or(0, |latency| latency.p99_us));
+        // Nodes measure to the next power of two.
+        if flushes / 2 > SLOW_FLUSH {
+            findings.push(Finding::warning(format!(
+                "the disk of {name} is slow, a flush takes up to {flushes:?}: `lograft doctor --data-dir DIR` on its machine \
+                 shows more{}",
+                see(DISK_SLOW)
+            )));
+        }
+        findings
+    }
+
+    /// How far a member that runs lags, and when a learner gets its vote.
+    fn of_progress(&self, member: &v1::Member, status: &v1::StatusResponse) -> Vec<Finding> {
+        let name = &member.name;
+        let mut findings = Vec::new();
+        let committed = self.statuses().map(|status| status.commit_index).max().unwrap_or_default();
+        let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
+        if lag > FAR_BEHIND {
+            findings.push(Finding::warning(format!(
+                "{name} lags by {lag} entries: is its disk, its processor or its network slow?"
+            )));
+        }
+        if member.learner {
+            let vote = if member.no_auto_promote {
+                format!("`lograft member promote {name}` gives it one")
+            } else {
+                "it gets one when it has caught up".to_owned()
+            };
+            let text = format!("{name} is a learner without a vote, and lags by {lag} entries: {vote}");
+            let known = self.known_to_leader(member);
+            findings.push(if known.is_none_or(|(known, _)| known.progress == "replicate") {
+                Finding::ok(text)
+            } else {
+                Finding::warning(text + "; if that takes long, the log of the leader says why")
+            });
+        }
+        findings
+    }
+
+    /// What one member got instead of the status of another one, and where it asked.
+    fn between(&self, one: &str, other: &str) -> Option<String> {
+        let found =
+            self.others().find(|(by, asked)| *by == one && asked.name == other && !asked.error.is_empty())?;
+        let member = self.members().iter().find(|member| member.name == other);
+        let at = member.and_then(|member| member.peer_urls.first());
+        let at = at.map_or(String::new(), |url| format!(" at {url}"));
+        Some(format!("{one} does not reach {other}{at}: {}", found.1.error))
+    }
+
+    /// A member that runs and follows the leader, and is not where the configuration says: others find it only as long as
+    /// they remember where else to look.
+    fn of_address(&self, member: &v1::Member) -> Option<Finding> {
+        let name = &member.name;
+        let (by, _) = self.others().find(|(_, other)| other.name == *name && !other.error.is_empty())?;
+        Some(Finding::warning(format!(
+            "{name} runs, and {}: this is where the cluster looks for it; if {name} is somewhere else now, `lograft member \
+             update {name} URL` says so",
+            self.between(by, name)?
+        )))
+    }
+
+    /// Where a process is refused that runs with a copy of a member's data directory.
+    fn copy_urls(&self, id: u64) -> BTreeSet<&'a str> {
+        let known = self.statuses().flat_map(|status| &status.members).filter(|member| member.id == id);
+        known.flat_map(|member| &member.copy_urls).map(String::as_str).collect()
+    }
+
+    fn of_copy(&self, member: &v1::Member) -> Option<Finding> {
+        let (name, copies) = (&member.name, self.copy_urls(member.id));
+        let copies = copies.into_iter().collect::<Vec<_>>().join(" and ");
+        (!copies.is_empty()).then(|| {
+            let text = format!(
+                "two processes run as {name}, with copies of one data directory: the cluster goes on with one, and refuses the \
+                 one that serves clients at {copies}: stop that one for good, and delete its directory; but if it has just \
+                 started again, ask again in a minute"
+            );
+            Finding::wrong(text).of(name)
+        })
+    }
+
+    /// A cluster that is founded or restored again with the same flags has the same id, but its first members have other data
+    /// directories.
+    pub(super) fn of_two_lives(&self) -> Option<Finding> {
+        let founders = |status: &'a v1::StatusResponse| {
+            status.members.iter().filter(|member| member.pinned && member.added_index == 0)
+        };
+        let differ = |first, other| {
+            founders(first).any(|known| {
+                founders(other).any(|member| known.id == member.id && known.incarnation != member.incarnation)
+            })
+        };
+        let (first, other) = self
+            .statuses()
+            .find_map(|first| Some((first, self.statuses().find(|other| differ(first, other))?)))?;
+        Some(Finding::wrong(format!(
+            "{} and {} are of two lives of the cluster, which share no keys: it was founded or restored twice with the same \
+             flags: look which one has your keys (`lograft list --count-only --serializable`), stop the nodes of the other, and \
+             ask again{}",
+            first.name,
+            other.name,
+            see(super::TWO_CLUSTERS)
+        )))
+    }
+
+    /// Nodes that are missing from the newest configuration: they were removed, or have not heard yet that they were added.
+    fn of_strangers(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
+        let newest = self.newest().map_or(0, |status| status.configuration_index);
+        let is_member = |id| self.members().iter().any(|member| member.id == id);
+        let strangers = self.answers.iter().filter(|(_, status)| !is_member(node_id(status)));
+        let findings = strangers.flat_map(|(at, status)| {
+            let name = status.name.clone();
+            if newest > status.configuration_index {
+                let text = format!(
+                    "{name} at {at} was removed from the cluster, and still runs: stop it, and take its address from your clients"
+                );
+                return vec![Finding::wrong(text).of(&name)];
+            }
+            self.of_running(&v1::Member { id: node_id(status), name, ..Default::default() }, status, leader)
+        });
+        findings.collect()
+    }
+
+    /// Whoever has applied the same entries must have the same state.
+    fn of_states(&self) -> Vec<Finding> {
+        let mut states = BTreeMap::new();
+        let mut findings = Vec::new();
+        for status in self.statuses() {
+            let (name, hash) =
+                *states.entry(status.applied_index).or_insert((&status.name, &status.state_hash));
+            if *hash != status.state_hash {
+                findings.push(Finding::wrong(format!(
+                    "{name} and {} differ at entry {}: take a backup of each, and report it",
+                    status.name, status.applied_index
+                )));
+            }
+        }
+        findings
+    }
+
+    /// Only clocks that one node has looked at together can be compared.
+    fn of_clocks(&self) -> Option<Finding> {
+        self.answers.iter().find_map(|(_, status)| {
+            let others = status.others.iter().filter_map(|other| other.status.as_ref());
+            let clocks = || others.clone().chain([*status]).filter(|status| status.clock_ms > 0);
+            let late = clocks().min_by_key(|status| status.clock_ms)?;
+            let early = clocks().max_by_key(|status| status.clock_ms)?;
+            let apart = Duration::from_millis(early.clock_ms - late.clock_ms);
+            (apart > FAR_APART).then(|| {
+                Finding::warning(format!(
+                    "the clock of {} is {:?} behind that of {}: certificates and the times in logs depend on it; let NTP set it",
+                    late.name,
+                    Duration::from_secs(apart.as_secs()),
+                    early.name
+                ))
+            })
+        })
+    }
+}
+
+/// The members that have a vote.
+struct Voters<'a> {
+    count: usize,
+    running: Vec<&'a v1::Member>,
+    /// They were asked, and did not answer.
+    silent: Vec<&'a v1::Member>,
+}
+
+impl Voters<'_> {
+    fn majority(&self) -> usize {
+        self.count / 2 + 1
+    }
+
+    /// Whether too few are left. A leader takes a moment to notice that.
+    fn is_lost(&self) -> bool {
+        !self.silent.is_empty() && self.count - self.silent.len() < self.majority()
+    }
+}
+
+/// Why there is no status of a node.
+#[derive(Clone, Copy)]
+pub(super) enum Silence<'a> {
+    /// It was asked from here.
+    Here(&'a Error),
+    /// The member with this name has asked it, and got this error.
+    There(&'a str, &'a str),
+}
+
+impl Silence<'_> {
+    fn why(self) -> String {
+        match self {
+            Self::Here(error) => error.to_string(),
+            Self::There(by, error) => format!("{by} says: {error}"),
+        }
+    }
+
+    /// Whether the node may be down. Otherwise it has answered with a refusal.
+    fn is_down(self) -> bool {
+        matches!(self, Self::There(..) | Self::Here(Error::BadConnection(_)))
+    }
+
+    /// What to say about the node, and what to do. `is_replaceable`: it is a member that could be replaced.
+    pub(super) fn told(self, who: &str, is_replaceable: bool) -> String {
+        let why = self.why();
+        let last = format!("; only if its data directory is lost or damaged, `lograft member replace {who}`");
+        let last = if is_replaceable { &last } else { "" };
+        match self {
+            _ if why.contains(EXPIRED) => format!(
+                "{who} cannot be reached, because its certificate has expired: make a new one (`lograft cert node`), and \
+                 replace its files while it runs{}",
+                see(CERTIFICATE_EXPIRED)
+            ),
+            Self::Here(Error::Denied(_)) => {
+                format!("{who} runs, but does not show its status ({why}): ask as an observer or an operator")
+            }
+            Self::Here(Error::BadConnection(_)) if why.contains("certificate") || why.contains("TLS") => {
+                format!("{who} runs, but there is no connection to it ({why})")
+            }
+            Self::Here(Error::BadConnection(_)) => {
+                format!(
+                    "{who} does not answer ({why}): start it, or restart it if it hangs; its log says why it has ended{last}"
+                )
+            }
+            Self::Here(_) => format!("{who} runs, but gives no status: {why}"),
+            Self::There(by, error) => format!(
+                "{who} does not answer {by} ({error}): start it, or, if it runs, look at the network and the certificates \
+                 between them{last}"
+            ),
+        }
+    }
+}
+
+/// Whether a member was added, and has not run yet.
+fn has_not_run(member: &v1::Member) -> bool {
+    member.incarnation == 0 && member.added_index > 0
+}
+
+pub(super) fn failure<'a>(asked: &Inquiry<'a>) -> Option<(&'a str, &'a Error)> {
+    Some((asked.at, asked.answer.as_ref().err()?))
+}
+
+pub(super) fn node_id(status: &v1::StatusResponse) -> u64 {
+    status.header.as_ref().map_or(0, |header| header.node_id)
+}
+
+fn term(status: &v1::StatusResponse) -> u64 {
+    status.header.as_ref().map_or(0, |header| header.term)
+}
+
+fn in_brackets(reasons: &[String]) -> String {
+    if reasons.is_empty() { String::new() } else { format!(" ({})", reasons.join("; ")) }
+}

@@ -1,0 +1,209 @@
+//! Connections: how the program and its clients reach each other.
+//!
+//! They are those of the machine. A simulation runs whole nodes and their clients on one thread, and installs a
+//! [`Network`] of its own there.
+
+#![forbid(unsafe_code)]
+
+mod dial;
+mod resolver;
+pub mod tls;
+pub mod wording;
+
+use std::cell::RefCell;
+use std::fmt;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::codegen::Service;
+use tonic::codegen::http::Uri;
+use tonic::transport::{self, Channel, Endpoint};
+
+pub use dial::{REDIAL_INTERVAL, Target};
+pub use lograft_types::HttpUrl;
+pub use resolver::Resolver;
+
+/// Bytes in both directions: a connection, with TLS or without.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+
+/// A connection.
+pub type Stream = Box<dyn Connection>;
+
+/// What a connection can do.
+pub trait Connection: Duplex {
+    /// The address of the other side.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    fn peer_addr(&self) -> io::Result<SocketAddr>;
+
+    /// Looks at the bytes that come next, and leaves them there.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>>;
+}
+
+impl Connection for TcpStream {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Self::peer_addr(self)
+    }
+
+    fn poll_peek(&mut self, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
+        Self::poll_peek(self, context, buffer)
+    }
+}
+
+/// Where connections arrive.
+pub trait Accept: Send + Sync {
+    /// The next connection, and where it comes from.
+    ///
+    /// # Errors
+    /// As `accept(2)`.
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>>;
+
+    /// The address.
+    ///
+    /// # Errors
+    /// As `getsockname(2)`.
+    fn local_addr(&self) -> io::Result<SocketAddr>;
+}
+
+impl Accept for TcpListener {
+    fn poll_accept(&self, context: &mut Context<'_>) -> Poll<io::Result<(Stream, SocketAddr)>> {
+        Self::poll_accept(self, context).map_ok(|(stream, from)| (without_delay(stream), from))
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Self::local_addr(self)
+    }
+}
+
+/// A port that is open.
+pub struct Listener(Box<dyn Accept>);
+
+impl fmt::Debug for Listener {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Listener").field(&self.local_addr()).finish()
+    }
+}
+
+impl Listener {
+    /// Opens a port.
+    ///
+    /// # Errors
+    /// As `bind(2)`.
+    pub async fn bind(address: SocketAddr) -> io::Result<Self> {
+        let simulated = simulated().map(|network| network.bind(address));
+        Ok(Self(match simulated {
+            None => Box::new(TcpListener::bind(address).await?),
+            Some(bound) => bound?,
+        }))
+    }
+
+    /// Waits for the next connection. Cancel safe.
+    ///
+    /// # Errors
+    /// As `accept(2)`.
+    pub async fn accept(&self) -> io::Result<(Stream, SocketAddr)> {
+        poll_fn(|context| self.0.poll_accept(context)).await
+    }
+
+    /// The address.
+    ///
+    /// # Errors
+    /// As `getsockname(2)`.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.0.local_addr()
+    }
+}
+
+/// Makes one TCP connection, without a timeout. Peers and clients dial through [`Resolver::resolve`] instead.
+///
+/// # Errors
+/// As `connect(2)`.
+pub async fn connect(address: SocketAddr) -> io::Result<Stream> {
+    let simulated = simulated().map(|network| network.connect(address));
+    match simulated {
+        None => Ok(without_delay(TcpStream::connect(address).await?)),
+        Some(connected) => connected.await,
+    }
+}
+
+/// Requests and responses are small packets, and must not wait for the acknowledgement of the previous one.
+fn without_delay(stream: TcpStream) -> Stream {
+    // If the connection has broken already, its next use says so.
+    let _ = stream.set_nodelay(true);
+    Box::new(stream)
+}
+
+/// A connection that is being made.
+pub type ConnectFuture = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
+
+/// Makes a channel for gRPC. `connect` makes each connection that it needs, with TLS if that is wanted.
+///
+/// Clients and peers all come here, and nothing is generic: so the client of HTTP/2 is compiled once.
+///
+/// # Errors
+/// That of the first connection.
+pub fn channel(
+    endpoint: Endpoint,
+    connect: Box<dyn FnMut() -> ConnectFuture + Send>,
+) -> BoxFuture<'static, Result<Channel, transport::Error>> {
+    Box::pin(async move { endpoint.connect_with_connector(Connector(connect)).await })
+}
+
+struct Connector(Box<dyn FnMut() -> ConnectFuture + Send>);
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Box<dyn Duplex>>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _uri: Uri) -> Self::Future {
+        let connecting = self.0();
+        Box::pin(async move { connecting.await.map(TokioIo::new) })
+    }
+}
+
+/// A simulated network.
+pub trait Network {
+    /// Starts a lookup of `HOST:PORT`, which proceeds whether or not the future is polled.
+    fn lookup(&self, authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
+
+    /// See [`connect`].
+    fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>>;
+
+    /// See [`Listener::bind`].
+    ///
+    /// # Errors
+    /// The address is in use.
+    fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn Accept>>;
+}
+
+thread_local! {
+    static SIMULATED: RefCell<Option<Rc<dyn Network>>> = const { RefCell::new(None) };
+}
+
+/// Replaces the network for everything that runs on this thread, as long as the thread lives.
+pub fn simulate(network: Rc<dyn Network>) {
+    SIMULATED.set(Some(network));
+}
+
+/// The simulated network of this thread, if there is one.
+pub fn simulated() -> Option<Rc<dyn Network>> {
+    SIMULATED.with_borrow(Clone::clone)
+}

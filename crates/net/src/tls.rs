@@ -1,0 +1,234 @@
+//! TLS: the files with certificates and keys, and the client's side of a connection.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::{CertificateError, ClientConfig, Error, RootCertStore};
+
+/// How everybody says that a certificate has expired, so that the diagnosis recognizes it.
+pub const EXPIRED: &str = "certificate has expired";
+
+/// Why the certificate of a CA is refused from a node or a client.
+pub const CA_AS_LEAF: &str = "the certificate is a CA certificate (basicConstraints CA:TRUE), which a node or a client \
+                              cannot use as its own: issue one with CA:FALSE, for example with `lograft cert`";
+
+/// The files for endpoints with `https://`, all in PEM. Each new connection reads them again, so they can be replaced at any
+/// time. A pipe is read only once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TlsFiles {
+    /// The certificates of the authorities that the client trusts. Needed for `https://`.
+    pub cacert: Option<PathBuf>,
+    /// The client's own certificate, with those between it and its authority, for nodes that ask for one.
+    pub cert: Option<PathBuf>,
+    /// The key of that certificate.
+    pub key: Option<PathBuf>,
+}
+
+impl TlsFiles {
+    /// Whether any file is given.
+    pub fn are_given(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Why a node may refuse the client's own certificate, as far as that can be told from here. A node only closes the
+    /// connection.
+    pub fn own_defect(&self) -> Option<String> {
+        let (Some(cacert), Some(cert)) = (&self.cacert, &self.cert) else { return None };
+        let chain = certificates(cert).ok()?;
+        let (own, between) = chain.split_first()?;
+        let roots = Arc::new(authorities(cacert).ok()?);
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().ok()?;
+        match verifier.verify_client_cert(own, between, UnixTime::now()) {
+            Err(Error::InvalidCertificate(
+                CertificateError::Expired | CertificateError::ExpiredContext { .. },
+            )) => Some(format!("{} (--cert) has expired: make a new certificate", cert.display())),
+            // Nodes may trust other CAs than this client does.
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature,
+            )) => None,
+            Err(error) => Some(format!("{} (--cert) cannot be used: {}", cert.display(), explain(&error))),
+        }
+    }
+
+    /// Reads the files.
+    pub fn connector(&self) -> Result<TlsConnector, String> {
+        let Some(cacert) = &self.cacert else {
+            return Err("https:// needs the certificates of an authority to trust (--cacert)".to_owned());
+        };
+        let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+        let config = config.expect("the provider has them").with_root_certificates(authorities(cacert)?);
+        let mut config = match (&self.cert, &self.key) {
+            (Some(cert), Some(key)) => config
+                .with_client_auth_cert(certificates(cert)?, private_key(key)?)
+                .map_err(|error| misfit(cert, key, &error))?,
+            (None, None) => config.with_no_client_auth(),
+            _ => return Err("a certificate and its key belong together (--cert and --key)".to_owned()),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(TlsConnector::from(Arc::new(config)))
+    }
+}
+
+/// The implementation of the ciphers.
+#[expect(
+    deprecated,
+    reason = "the only other one takes minutes to build; it protects from quantum computers, too"
+)]
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+/// Reads the certificates of a file. There is at least one.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    match CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>() {
+        Ok(certificates) if certificates.is_empty() => {
+            Err(format!("{}: there is no certificate in it: it has to be in PEM", path.display()))
+        }
+        Ok(certificates) => Ok(certificates),
+        Err(pem::Error::MissingSectionEnd { .. }) => {
+            Err(unreadable(path, &"it ends in the middle of a certificate"))
+        }
+        Err(error) => Err(unreadable(path, &error)),
+    }
+}
+
+/// Reads a private key.
+///
+/// # Errors
+/// A sentence that names the file, and nothing that is in it.
+pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
+    let pem = read(path)?;
+    check_unencrypted(path, &pem)?;
+    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| match error {
+        pem::Error::NoItemsFound => unreadable(path, &"there is no private key in it: it has to be in PEM"),
+        pem::Error::MissingSectionEnd { .. } => unreadable(path, &"it ends in the middle of a key"),
+        error => unreadable(path, &error),
+    })
+}
+
+/// Checks that the contents of a key file are not protected by a passphrase, in PKCS #8 or in OpenSSL's older format.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
+    let pem = String::from_utf8_lossy(pem);
+    if pem.contains("BEGIN ENCRYPTED PRIVATE KEY") || pem.contains("Proc-Type: 4,ENCRYPTED") {
+        let why =
+            "the key is encrypted with a passphrase, which is not supported: decrypt it with `openssl pkey`";
+        return Err(unreadable(path, &why));
+    }
+    Ok(())
+}
+
+/// Reads the certificates of authorities.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn authorities(path: &Path) -> Result<RootCertStore, String> {
+    root_store(path, certificates(path)?)
+}
+
+/// Trusts these CA certificates, which were read from `path`.
+///
+/// # Errors
+/// A sentence that names the file.
+pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Result<RootCertStore, String> {
+    let mut store = RootCertStore::empty();
+    for certificate in certificates {
+        store.add(certificate).map_err(|error| unreadable(path, &explain(&error)))?;
+    }
+    Ok(store)
+}
+
+/// Why a certificate and a key cannot be used together.
+pub fn misfit(cert: &Path, key: &Path, error: &Error) -> String {
+    match error {
+        Error::InconsistentKeys(_) => {
+            format!("{} is not the key of the certificate in {}", key.display(), cert.display())
+        }
+        error => format!("{} and {} cannot be used: {}", cert.display(), key.display(), explain(error)),
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    lograft_types::file::read(path).map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
+    format!("{}: {error}", path.display())
+}
+
+/// Why a handshake with a node has failed.
+pub fn refusal(error: io::Error) -> io::Error {
+    let words = match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(Error::InvalidMessage(_)) => "the port does not speak TLS: use http://".to_owned(),
+        // The signature is wrong if two authorities have the same name.
+        Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
+            "the node's certificate is of an authority that is not trusted (--cacert)".to_owned()
+        }
+        Some(Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        )) => format!("the node's {EXPIRED}"),
+        _ => return explained(error),
+    };
+    io::Error::other(words)
+}
+
+/// Rewords the error of a handshake with [`explain`], if it is about a certificate.
+pub fn explained(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|error| error.downcast_ref()) {
+        Some(invalid @ Error::InvalidCertificate(_)) => io::Error::other(explain(invalid)),
+        _ => error,
+    }
+}
+
+/// Describes an error of the TLS library in plain words. The library prints many of them as Rust debug text.
+pub fn explain(error: &Error) -> String {
+    use CertificateError as Invalid;
+    let Error::InvalidCertificate(invalid) = error else { return error.to_string() };
+    let words = match invalid {
+        Invalid::Expired | Invalid::ExpiredContext { .. } => return format!("the {EXPIRED}"),
+        Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
+            "the certificate is not valid yet: check the clocks"
+        }
+        // The signature is wrong if two CAs have the same name.
+        Invalid::UnknownIssuer | Invalid::BadSignature => {
+            "the certificate is not signed by a trusted CA, or an intermediate certificate is missing from its file"
+        }
+        Invalid::BadEncoding => "the certificate is malformed",
+        Invalid::UnsupportedSignatureAlgorithmContext { .. }
+        | Invalid::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+            "the certificate has an unsupported signature algorithm, such as SHA-1"
+        }
+        // The library does not export the type of these errors.
+        Invalid::Other(other) => match other.to_string().as_str() {
+            "UnsupportedCertVersion" => {
+                "the certificate is X.509 version 1, and only version 3 is supported: issue it with a subjectAltName \
+                 extension (`openssl x509 -extfile`), or with `lograft cert`"
+            }
+            "CaUsedAsEndEntity" => CA_AS_LEAF,
+            "EndEntityUsedAsCa" => {
+                "the certificate is signed by one that is not a CA (basicConstraints CA:TRUE)"
+            }
+            "UnsupportedCriticalExtension" => {
+                "the certificate has a critical extension that is not supported"
+            }
+            "PathLenConstraintViolated" => "the certificate chain has more intermediates than its CA allows",
+            "NameConstraintViolation" => "the certificate has a name that its CA may not sign for",
+            other => return format!("the certificate is invalid ({other})"),
+        },
+        _ => return error.to_string(),
+    };
+    words.to_owned()
+}

@@ -1,0 +1,18 @@
+//! The wall clock. It decides when certificates and tokens expire; consensus never depends on it.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use humantime::format_rfc3339_seconds;
+
+/// The current date and time.
+pub fn today() -> SystemTime {
+    SystemTime::now()
+}
+
+/// A date in UTC: `2027-01-21T08:30:00Z`. The time is given in seconds since 1970; if it is too far away, the end of the year
+/// 9999.
+pub fn date(since_1970_s: u64) -> String {
+    /// The end of the year 9999.
+    const LAST_S: u64 = 253_402_300_799;
+    format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(since_1970_s.min(LAST_S))).to_string()
+}

@@ -1,0 +1,250 @@
+//! The receiving side of a backup: the file appears whole, or not at all.
+//!
+//! The bytes go to a temporary file next to the target. It gets its final name once its contents are checked and
+//! durable. An existing file is never overwritten.
+//!
+//! Caveats: a process that is killed leaves its temporary file, which the next backup to the same name replaces.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use lograft_os::{Os, ReadFile};
+use lograft_storage::HostOs;
+use lograft_storage::database::{DatabaseError, DatabaseFile};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use lograft_actor::snapshot_files::load_threads;
+
+/// The suffix of the temporary file's name.
+const TEMPORARY_SUFFIX: &str = ".lograft-tmp";
+
+/// Why there is no backup.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// A file of that name exists.
+    #[error("{path} exists: a backup never replaces a file; choose another name")]
+    Exists {
+        /// The file.
+        path: PathBuf,
+    },
+    /// Another process receives a backup of that name.
+    #[error("another process is writing {path}")]
+    InUse {
+        /// The temporary file.
+        path: PathBuf,
+    },
+    /// The path names no file.
+    #[error("{path} is not a name for a file")]
+    NoName {
+        /// The path.
+        path: PathBuf,
+    },
+    /// The disk does not have enough space.
+    #[error("the backup has {size_bytes} bytes, and the disk of {path} has {free_bytes} bytes left")]
+    NoSpace {
+        /// The file.
+        path: PathBuf,
+        /// The size of the backup.
+        size_bytes: u64,
+        /// What the disk has.
+        free_bytes: u64,
+    },
+    /// Parts of the file are missing or out of order.
+    #[error("the backup did not arrive whole: {reason}")]
+    Broken {
+        /// What is wrong.
+        reason: String,
+    },
+    /// What arrived is not a database file.
+    #[error("what arrived is not a backup: {0}")]
+    Invalid(DatabaseError),
+    /// The disk failed.
+    #[error("cannot {action} {path}: {source}")]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// On which file.
+        path: PathBuf,
+        /// What the operating system said.
+        source: io::Error,
+    },
+}
+
+/// Checks that the parts of a file arrive in order, without gaps, and all of them.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PartSequence {
+    bytes: u64,
+    size_bytes: Option<u64>,
+}
+
+impl PartSequence {
+    /// How many bytes have arrived.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Counts the next part of a file of this size.
+    ///
+    /// # Errors
+    /// [`BackupError::Broken`] if it is not the next one, or too long.
+    pub fn add(&mut self, offset: u64, bytes: usize, size_bytes: u64) -> Result<(), BackupError> {
+        let size = *self.size_bytes.get_or_insert(size_bytes);
+        let end = offset.checked_add(bytes as u64);
+        let fits = offset == self.bytes && size == size_bytes && end.is_some_and(|end| end <= size);
+        if !fits || bytes == 0 {
+            let next = self.bytes;
+            let reason = format!("{bytes} bytes at {offset} of {size_bytes} came after {next} of {size}");
+            return Err(BackupError::Broken { reason });
+        }
+        self.bytes += bytes as u64;
+        Ok(())
+    }
+
+    /// Checks that the whole file has arrived.
+    ///
+    /// # Errors
+    /// [`BackupError::Broken`] if something is missing.
+    pub fn finish(&self) -> Result<(), BackupError> {
+        match self.size_bytes {
+            Some(size) if size == self.bytes => Ok(()),
+            Some(size) => {
+                Err(BackupError::Broken { reason: format!("{} of {size} bytes arrived", self.bytes) })
+            }
+            None => Err(BackupError::Broken { reason: "nothing arrived".to_owned() }),
+        }
+    }
+}
+
+/// A backup that is being received. If it is dropped before [`Self::finish`], it removes its temporary file.
+#[derive(Debug)]
+pub struct IncomingBackup {
+    path: PathBuf,
+    temporary: PathBuf,
+    file: File,
+    arrived: PartSequence,
+    is_finished: bool,
+}
+
+impl IncomingBackup {
+    /// Begins to receive a backup of this name. Its directory must exist.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. Nothing is left.
+    pub fn create(path: &Path) -> Result<Self, BackupError> {
+        // A slash at the end names a directory.
+        let name = path.file_name().filter(|_| !path.as_os_str().as_bytes().ends_with(b"/"));
+        let Some(name) = name else { return Err(BackupError::NoName { path: path.to_owned() }) };
+        refuse_existing(path)?;
+        let mut temporary = name.to_owned();
+        temporary.push(TEMPORARY_SUFFIX);
+        let temporary = path.with_file_name(temporary);
+        // Not truncated before it is locked: another process may be writing it.
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&temporary);
+        let file = file.map_err(io_error("create", &temporary))?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => return Err(BackupError::InUse { path: temporary }),
+            Err(TryLockError::Error(source)) => {
+                return Err(BackupError::Io { action: "lock", path: temporary, source });
+            }
+        }
+        // Another process may have finished its backup, which is this very file, before it was locked here.
+        refuse_existing(path)?;
+        let arrived = PartSequence::default();
+        let incoming = Self { path: path.to_owned(), temporary, file, arrived, is_finished: false };
+        incoming.file.set_len(0).map_err(io_error("write", &incoming.temporary))?;
+        Ok(incoming)
+    }
+
+    /// How many bytes have arrived.
+    pub fn bytes(&self) -> u64 {
+        self.arrived.bytes()
+    }
+
+    /// Writes the next part of a file of this size.
+    ///
+    /// # Errors
+    /// See [`BackupError`]: in particular if the disk is full.
+    pub fn add(&mut self, offset: u64, bytes: &[u8], size_bytes: u64) -> Result<(), BackupError> {
+        let is_first = self.arrived.bytes() == 0;
+        self.arrived.add(offset, bytes.len(), size_bytes)?;
+        if is_first {
+            let dir = parent_of(&self.path);
+            let free_bytes = HostOs.free_bytes(dir).map_err(io_error("examine", dir))?;
+            if free_bytes < size_bytes {
+                return Err(BackupError::NoSpace { path: self.path.clone(), size_bytes, free_bytes });
+            }
+        }
+        self.file.write_all(bytes).map_err(io_error("write", &self.temporary))
+    }
+
+    /// Reads the whole file back from the disk, checks it, and durably gives it its name.
+    ///
+    /// # Errors
+    /// See [`BackupError`]. Nothing is left.
+    pub fn finish(mut self) -> Result<DatabaseFile<HostOs>, BackupError> {
+        self.arrived.finish()?;
+        self.file.sync_all().map_err(io_error("sync", &self.temporary))?;
+        let cached = HostOs.open(&self.temporary).map_err(io_error("open", &self.temporary))?;
+        cached.sync_and_drop_cache().map_err(io_error("sync", &self.temporary))?;
+        let file = DatabaseFile::open(&HostOs, &self.temporary, None).map_err(BackupError::Invalid)?;
+        lograft_node::verify(&file, load_threads()).map_err(BackupError::Invalid)?;
+        rename_without_replacing(&self.temporary, &self.path)?;
+        self.is_finished = true;
+        let dir = parent_of(&self.path);
+        HostOs.sync_dir(dir).map_err(io_error("sync", dir))?;
+        Ok(file)
+    }
+}
+
+impl Drop for IncomingBackup {
+    fn drop(&mut self) {
+        if !self.is_finished {
+            // If it cannot be removed, the next backup of this name replaces it.
+            let _ = fs::remove_file(&self.temporary);
+        }
+    }
+}
+
+fn refuse_existing(path: &Path) -> Result<(), BackupError> {
+    // A dangling symbolic link counts as an existing file.
+    match fs::symlink_metadata(path) {
+        Ok(_) => Err(BackupError::Exists { path: path.to_owned() }),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(source) => Err(BackupError::Io { action: "examine", path: path.to_owned(), source }),
+    }
+}
+
+fn rename_without_replacing(from: &Path, to: &Path) -> Result<(), BackupError> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::EXIST) => Err(BackupError::Exists { path: to.to_owned() }),
+        // Some network file systems cannot check and rename in one step.
+        Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS | rustix::io::Errno::NOTSUP) => {
+            refuse_existing(to)?;
+            fs::rename(from, to).map_err(io_error("rename", from))
+        }
+        Err(error) => Err(io_error("rename", from)(error.into())),
+    }
+}
+
+/// The directory that a file is in.
+pub(crate) fn parent_of(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    move |source| BackupError::Io { action, path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,181 @@
+//! Restoring a backup: the data directory of a node of a new cluster, made offline from a database file.
+//!
+//! The new cluster begins with the backup's state: keys, revisions, the last entry and its term stay as they were, so
+//! the state hash does too. Cluster, node ids and configuration are new. The cluster's id depends on the backup's, so
+//! only nodes that restored the same backup with the same settings belong to it: neither a node of the old cluster nor
+//! an empty one can join. Every node writes the same bytes into its database file.
+//!
+//! The order of writes makes a crash or an error harmless: first a mark that a restore has begun, durably, then the
+//! database file, and last `meta.json`, which says whose directory it is. Until then, no node starts there, and another
+//! restore begins anew. The log begins at the first start, with the term of the backup's last entry
+//! ([`lograft_storage::Log`]).
+//!
+//! A restore empties its directory first, so the backup must lie elsewhere.
+//!
+//! Caveats: nothing keeps an operator from restoring different backups to the nodes. Such nodes belong to different
+//! clusters and refuse each other.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use lograft_storage::database::{self, BackupStamp, DatabaseError, DatabaseFile, DatabaseHeader};
+use lograft_storage::{Directory, DirectoryError, FORMAT_VERSION, HostOs, Meta, Standing};
+use lograft_types::{LogIndex, Membership, MembershipError, level};
+
+use crate::backup::receiver::parent_of;
+use crate::backup::source::{PipeError, STDIN, Source};
+use crate::server::new_incarnation;
+use lograft_actor::snapshot_files::{drive, load_threads};
+use lograft_config::{ConfigError, ServerConfig};
+
+/// Why nothing was restored.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup cannot be opened or read.
+    #[error("{0}")]
+    Unreadable(DatabaseError),
+    /// The backup cannot be used, or the new file cannot be written.
+    #[error(transparent)]
+    Database(#[from] DatabaseError),
+    /// The directory cannot be used.
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    /// The backup does not arrive.
+    #[error(transparent)]
+    Pipe(#[from] PipeError),
+    /// The settings describe no cluster.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The backup is a file of the directory, which a restore empties.
+    #[error(
+        "{file} lies in {dir}, and a restore empties this directory first: copy the backup to another directory, and \
+         restore the copy"
+    )]
+    Inside {
+        /// The backup, wherever symbolic links lead.
+        file: PathBuf,
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// There are too many members.
+    #[error(transparent)]
+    Members(#[from] MembershipError),
+}
+
+/// A restored data directory.
+#[derive(Clone, Debug)]
+pub struct RestoreReport {
+    /// What the directory says about its node.
+    pub meta: Meta,
+    /// What its database file says about itself.
+    pub header: DatabaseHeader,
+    /// The database file.
+    pub path: PathBuf,
+    /// Its size in bytes.
+    pub size_bytes: u64,
+    /// When and by which version the backup was taken, if it says so.
+    pub stamp: Option<BackupStamp>,
+}
+
+/// Creates the data directory of `config` from the backup in `file`; `-` stands for stdin. Calls `written` repeatedly with the number of
+/// bytes written so far and the approximate total.
+///
+/// # Errors
+/// See [`RestoreError`]. A directory that was refused is left as it was. After any other error, no node starts there,
+/// and another restore can use the directory.
+pub fn restore(
+    file: &Path,
+    config: &ServerConfig,
+    mut written: impl FnMut(u64, u64),
+) -> Result<RestoreReport, RestoreError> {
+    refuse_inside(file, &config.data_dir)?;
+    // Before the long check of the backup, and again when the directory is locked.
+    Directory::check_for_restore(&config.data_dir)?;
+    let backup = Source::new(file)?.open().map_err(|error| match error {
+        DatabaseError::Io { .. } => RestoreError::Unreadable(error),
+        error => error.into(),
+    })?;
+    lograft_node::verify(&backup, load_threads())?;
+    let founded = config.restored(backup.id(), rand::random())?;
+    // What the first entries do is no different from before: the requests of a user are still found. No member of this
+    // version has a higher level than its own.
+    let feature_level = backup.header().configuration.feature_level.min(level::CURRENT);
+    let configuration = Membership { feature_level, ..Membership::first(&founded.members) };
+    configuration.check()?;
+    let mut directory = Directory::open_for_restore(&config.data_dir)?;
+    // Removes what an interrupted restore has left.
+    database::remove_all(&HostOs, directory.path())?;
+    let header =
+        DatabaseHeader { cluster: founded.identity.cluster, configuration, ..backup.header().clone() };
+    let new = copy(&backup, directory.path(), header, &mut written)?;
+    directory.initialize(Meta {
+        format_version: FORMAT_VERSION,
+        cluster_id: founded.identity.cluster,
+        node_id: founded.identity.node,
+        name: config.name.clone(),
+        incarnation: new_incarnation(),
+        standing: Standing::Restored,
+        added_index: LogIndex::ZERO,
+        members: founded.members,
+        founders: Vec::new(),
+        has_log: false,
+        founded_alone_s: None,
+        replaces: Some(backup.header().cluster),
+        peer_url: None,
+        reached_at: None,
+        restored_from: Some(backup.id()),
+        cluster_token: Some(config.cluster_token().to_owned()),
+    })?;
+    Ok(RestoreReport {
+        meta: directory.meta().expect("it was initialized").clone(),
+        header: new.header().clone(),
+        path: new.path().to_owned(),
+        size_bytes: new.size_bytes(),
+        stamp: backup.stamp().cloned(),
+    })
+}
+
+/// Refuses a backup that lies in the directory, by the name given or where symbolic links lead. A restore would remove
+/// it, and an interrupted one would leave neither the backup nor a data directory.
+fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
+    // It may be redirected from a file.
+    let file = if file.as_os_str() == STDIN { Path::new("/proc/self/fd/0") } else { file };
+    // A directory has one identity, whatever path or mount leads to it.
+    let identity = |dir: &Path| fs::metadata(dir).ok().map(|found| (found.dev(), found.ino()));
+    let Some(target) = identity(dir) else { return Ok(()) };
+    let resolved = fs::canonicalize(file).unwrap_or_else(|_| file.to_owned());
+    for file in [resolved, file.to_owned()] {
+        if identity(parent_of(&file)) == Some(target) {
+            return Err(RestoreError::Inside { file, dir: dir.to_owned() });
+        }
+    }
+    Ok(())
+}
+
+/// Writes the lines of one file into another one, block by block.
+fn copy(
+    from: &DatabaseFile<HostOs>,
+    dir: &Path,
+    header: DatabaseHeader,
+    written: &mut impl FnMut(u64, u64),
+) -> Result<DatabaseFile<HostOs>, DatabaseError> {
+    let total = from.size_bytes();
+    let (source, mut next) = (from.clone(), 0);
+    let lines = move |out: &mut Vec<u8>| {
+        // The block of an empty state has no lines. To append nothing would end the file.
+        while out.is_empty() && next < source.blocks() {
+            out.extend_from_slice(&source.read_block(next)?.lines);
+            next += 1;
+        }
+        Ok(())
+    };
+    let writer = lograft_node::database_writer(HostOs, dir, header, Box::new(lines));
+    drive(writer, |writer, _| {
+        written(writer.written_bytes(), total);
+        Ok(())
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,111 @@
+//! The fuzz targets of the server; [`lograft_fuzzing`] defines what a target is.
+
+use lograft_node::limits::Limits;
+use prost::Message;
+
+use crate::api::fuzzing::{delete, get, list, set, txn};
+pub use crate::http::fuzzing::http;
+use crate::peer::fuzzing::{
+    append, append_response, forward, forward_response, handshake, install_request, install_response,
+    request_vote, timeout_now, timeout_now_response, vote_response,
+};
+
+/// Small, so that short inputs can break them.
+pub(crate) const LIMITS: Limits = Limits {
+    max_key_bytes: 12,
+    max_value_bytes: 20,
+    max_request_bytes: 64,
+    max_list_keys: 10,
+    max_list_bytes: 100,
+    max_pending_requests: 8,
+    max_pending_bytes: 1024,
+    request_timeout_ms: 1000,
+    max_lease_ttl_ms: 1000,
+    max_append_bytes: 200,
+    max_append_entries: 8,
+    max_inflight_messages: 4,
+    max_inflight_bytes: 800,
+    max_stream_requests: 8,
+    max_turn_bytes: 1024,
+    entry_cache_bytes: 1024,
+    min_segment_bytes: 1 << 16,
+    max_segment_bytes: 1 << 20,
+    snapshot_count: 8,
+    long_entry_keys: 4,
+    watch_window_bytes: 1 << 20,
+    watch_response_bytes: 1 << 10,
+    max_leases: 200_000,
+    min_snapshot_bytes: 1024,
+    max_log_growth_bytes: 4096,
+    promote_after_ms: 100,
+    deletions_age_ms: 1000,
+    clock_drift_percent: 1,
+};
+
+/// Any message: the first byte selects its type, and the rest is what a peer or a client sent.
+///
+/// No message that breaks a limit is accepted, and an accepted one survives conversion to the wire and back.
+pub fn wire(bytes: &[u8]) -> &'static str {
+    let Some((which, message)) = bytes.split_first() else { return "no message" };
+    let tried = match which % 16 {
+        0 => read(message).map(get),
+        1 => read(message).map(set),
+        2 => read(message).map(delete),
+        3 => read(message).map(list),
+        4 => read(message).map(append),
+        5 => read(message).map(|response| append_response(&response)),
+        6 => read(message).map(|vote| request_vote(&vote)),
+        7 => read(message).map(|response| vote_response(&response)),
+        8 => read(message).map(forward),
+        9 => read(message).map(forward_response),
+        10 => read(message).map(|hello| handshake(&hello)),
+        11 => read(message).map(|install| install_request(&install)),
+        12 => read(message).map(|response| install_response(&response)),
+        13 => read(message).map(|request| timeout_now(&request)),
+        14 => read(message).map(|response| timeout_now_response(&response)),
+        _ => read(message).map(txn),
+    };
+    tried.unwrap_or("no message")
+}
+
+fn read<M: Message + Default + PartialEq + std::fmt::Debug>(bytes: &[u8]) -> Option<M> {
+    let message = M::decode(bytes).ok()?;
+    let encoded = message.encode_to_vec();
+    assert_eq!(M::decode(encoded.as_slice()).as_ref(), Ok(&message), "a message survives its encoding");
+    Some(message)
+}
+
+#[cfg(test)]
+mod corpora {
+    use lograft_fuzzing::play;
+
+    #[test]
+    fn of_wire() {
+        let reaches = [
+            "get",
+            "set",
+            "delete",
+            "write",
+            "list",
+            "append",
+            "append response",
+            "vote",
+            "vote response",
+            "forward",
+            "forward response",
+            "handshake",
+            "install",
+            "install response",
+            "txn",
+            "read",
+            "refused",
+            "no message",
+        ];
+        play("wire", super::wire, &reaches);
+    }
+
+    #[test]
+    fn of_http() {
+        play("http", super::http, &["2xx", "304", "400", "404", "405", "412", "413", "503", "no request"]);
+    }
+}

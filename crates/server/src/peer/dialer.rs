@@ -1,0 +1,173 @@
+//! How a node connects to another one: with TLS if its URL says so.
+
+use std::future::{pending, ready};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use lograft_types::ClusterId;
+use tokio::time::{sleep, timeout};
+use tonic::transport::{Channel, Endpoint, Error};
+
+use crate::tls::Tls;
+use lograft_config::HttpUrl;
+use lograft_net::{self as net, Duplex, Resolver, Stream};
+
+/// How long a peer may take to accept a TCP connection, once its name is resolved.
+///
+/// 5 s: several round trips of a congested link. The dial keeps starting new attempts, so a long timeout delays no reconnect.
+const TCP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long the TLS handshake may take.
+///
+/// 10 s: as long as the accepting side allows.
+const TLS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a link uses a connection over TLS.
+///
+/// 1 h: as long as clients do.
+const MAX_AGE: Duration = Duration::from_secs(60 * 60);
+
+/// Connects to other nodes. DNS, TCP and TLS each have a timeout, so callers need none. Clones share the last good addresses
+/// of each name.
+#[derive(Clone, Debug, Default)]
+pub struct Dialer {
+    resolver: Resolver,
+    tls: Option<Arc<Tls>>,
+    /// `None` while this node does not know its cluster.
+    cluster: Option<ClusterId>,
+    /// How long a link may use a connection; `None`: for as long as it lives.
+    max_age: Option<Duration>,
+}
+
+impl Dialer {
+    /// For connections to members of this cluster, with these files for TLS.
+    pub(crate) fn new(tls: Option<Arc<Tls>>, cluster: Option<ClusterId>) -> Self {
+        let max_age = tls.as_ref().map(|_| MAX_AGE);
+        Self { resolver: Resolver::default(), tls, cluster, max_age }
+    }
+
+    /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
+    pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
+        self.tls.as_ref().is_none_or(|tls| tls.is_of(member, cluster))
+    }
+
+    /// The same for links that are made again after this time.
+    #[cfg(test)]
+    pub(super) fn aging(self, max_age: Duration) -> Self {
+        Self { max_age: Some(max_age), ..self }
+    }
+
+    /// Returns when a link that was made now should be made again: both sides then prove once more who they are, with the
+    /// certificates that they have by then.
+    pub(super) async fn outdated(&self) {
+        let Some(max_age) = self.max_age else { return pending().await };
+        // Not all links at once.
+        let aged = sleep(max_age.mul_f64(rand::random_range(0.75..1.0)));
+        match &self.tls {
+            Some(tls) => tokio::select! {
+                () = aged => {}
+                () = tls.replaced() => {}
+            },
+            None => aged.await,
+        }
+    }
+
+    /// Connects to this member at this URL. Over TLS, it must prove that it is this member.
+    ///
+    /// # Errors
+    /// Nobody answers there, or somebody else.
+    pub(crate) async fn connect(
+        &self,
+        member: &str,
+        url: &str,
+        settings: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Result<Channel, Error> {
+        self.channel(member, url, settings, true).await
+    }
+
+    /// The same for a channel that ends with its first connection. What a handshake has said holds only for that one: a second
+    /// connection may lead to another process, even to one with another data directory.
+    ///
+    /// # Errors
+    /// As for [`Self::connect`].
+    pub(super) async fn connect_once(
+        &self,
+        member: &str,
+        url: &str,
+        settings: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Result<Channel, Error> {
+        self.channel(member, url, settings, false).await
+    }
+
+    async fn channel(
+        &self,
+        member: &str,
+        url: &str,
+        settings: impl FnOnce(Endpoint) -> Endpoint,
+        reconnects: bool,
+    ) -> Result<Channel, Error> {
+        let known = HttpUrl::parse(url).ok();
+        // The connector speaks TLS, and not this library.
+        let plain =
+            known.as_ref().map_or_else(|| url.to_owned(), |url| format!("http://{}", url.authority()));
+        let endpoint = Endpoint::from_shared(plain)?;
+        let is_tls = known.is_some_and(|url| url.is_tls());
+        let authority = endpoint.uri().authority().map(ToString::to_string).unwrap_or_default();
+        let (dialer, member) = (self.clone(), member.to_owned());
+        let mut may_connect = true;
+        let connect = move || {
+            if !std::mem::replace(&mut may_connect, reconnects) {
+                return ready(Err(io::Error::other("the connection of the handshake has ended"))).boxed();
+            }
+            dialer.clone().open(member.clone(), authority.clone(), is_tls).boxed()
+        };
+        net::channel(settings(endpoint), Box::new(connect)).await
+    }
+
+    async fn open(self, member: String, authority: String, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+        if is_tls && self.tls.is_none() {
+            let why = "its URL is https://, and this node has no --peer-cert-file for TLS between nodes";
+            return Err(io::Error::other(why));
+        }
+        let target = self.resolver.resolve(&authority).await?;
+        target.connect(TCP_TIMEOUT, |stream| self.secure(stream, &member, is_tls).boxed()).await
+    }
+
+    async fn secure(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+        let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else { return Ok(stream) };
+        match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
+            Ok(stream) => Ok(Box::new(stream?)),
+            Err(_) => Err(io::Error::other(format!("no TLS handshake within {TLS_TIMEOUT:?}"))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lograft_net::wording;
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use lograft_proto::v1;
+
+    #[tokio::test]
+    async fn a_link_does_not_go_on_with_the_next_process_at_its_address() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let channel = Dialer::default().connect_once("n2", &url, |endpoint| endpoint).await.unwrap();
+        drop(listener.accept().await.unwrap());
+        let mut client = v1::raft_client::RaftClient::new(channel);
+        // The first calls may not know yet that the connection is gone.
+        loop {
+            let failed = tokio::select! {
+                voted = client.request_vote(v1::RequestVoteRequest::default()) => voted.unwrap_err(),
+                _ = listener.accept() => panic!("it connects again, without a handshake"),
+            };
+            if wording::innermost(&failed).contains("the connection of the handshake has ended") {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Authenticates a peer before the gRPC library decodes what it sends.
+//!
+//! A peer message may have hundreds of megabytes, and takes many times that once it is decoded. So every call of the peer
+//! service passes this layer first:
+//!
+//! - The [`SMALL_CALLS`] are limited to [`MAX_UNAUTHENTICATED_BYTES`]. Their handlers authenticate the caller, because the
+//!   response depends on the request: a joining node is not a member yet, and a removed member must learn of its removal.
+//! - Any other method, also one that is added later, is for members only. The connection's certificate is checked before the
+//!   handler runs, and again for each part of the body, since a member may be removed while its stream is open.
+//! - A node that lags accepts members that it does not know yet, but reads no `Forward` request from them. It still lets them
+//!   open that stream, which is a part of every link.
+//!
+//! Handlers still check that each message is from the member that it names as its sender ([`Proof::check`]). A connection
+//! without TLS is trusted.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+
+use axum::BoxError;
+use axum::http::{Request, Response};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use lograft_node::MAX_INTRODUCTION_BYTES;
+use lograft_node::limits::{KIB, MAX_PEER_MESSAGE_BYTES};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::server::NamedService;
+
+use super::RaftService;
+use super::proof::Proof;
+use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
+
+/// The largest request that is decoded before its sender is authenticated: the largest valid handshake fits.
+pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_INTRODUCTION_BYTES + KIB;
+
+/// The methods that take one small request, and whose handlers authenticate the caller.
+const SMALL_CALLS: [&str; 5] = ["Handshake", "Join", "RequestVote", "Status", "TimeoutNow"];
+
+/// The peer service, behind authentication. See the [module](self).
+#[derive(Clone, Debug)]
+pub(crate) struct Gate {
+    service: RaftService,
+    for_members: RaftServer<RaftService>,
+    for_small_calls: RaftServer<RaftService>,
+}
+
+impl Gate {
+    pub(crate) fn new(service: RaftService) -> Self {
+        let server = |limit| RaftServer::new(service.clone()).max_decoding_message_size(limit);
+        Self {
+            for_members: server(MAX_PEER_MESSAGE_BYTES),
+            for_small_calls: server(MAX_UNAUTHENTICATED_BYTES),
+            service,
+        }
+    }
+
+    async fn serve(mut self, mut request: Request<Body>) -> Result<Response<Body>, Infallible> {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+        if SMALL_CALLS.contains(&method) {
+            return self.for_small_calls.call(request).await;
+        }
+        if let Some(certificate) = request.extensions().get().cloned() {
+            let (mut proof, must_be_known) = (self.service.proof(certificate), method == "Forward");
+            if let Err(status) = self.service.authenticate(&mut proof, false).await {
+                return Ok(status.into_http());
+            }
+            request = request.map(|body| while_authenticated(body, self.service, proof, must_be_known));
+        }
+        self.for_members.call(request).await
+    }
+}
+
+/// Passes a body on for as long as its sender is a member.
+fn while_authenticated(body: Body, service: RaftService, proof: Proof, must_be_known: bool) -> Body {
+    let state = (axum::body::Body::new(body).into_data_stream(), service, proof);
+    let parts = stream::try_unfold(state, move |(mut parts, service, mut proof)| async move {
+        let Some(part) = parts.try_next().await.map_err(axum::Error::into_inner)? else { return Ok(None) };
+        service.authenticate(&mut proof, must_be_known).await?;
+        Ok::<_, BoxError>(Some((part, (parts, service, proof))))
+    });
+    Body::new(axum::body::Body::from_stream(parts.fuse()))
+}
+
+impl Service<Request<Body>> for Gate {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().serve(request))
+    }
+}
+
+impl NamedService for Gate {
+    const NAME: &'static str = SERVICE_NAME;
+}
+
+#[cfg(test)]
+mod tests;

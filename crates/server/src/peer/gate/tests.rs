@@ -1,0 +1,419 @@
+//! Every method of the peer service with every kind of wrong identity, over TLS, with the test in place of the actor.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use lograft::cli::authority::{Authority, Pair, params};
+use lograft_node::limits::Limits;
+use lograft_node::{Event, Refusal};
+use lograft_types::{ClusterId, LogIndex, Member, NodeId};
+use prost::Message;
+use rcgen::SanType;
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
+
+use super::*;
+use crate::peer::join::{Caller, Newcomer, NewcomerService};
+use crate::peer::testing::{self, IDENTITY, PATIENCE};
+use crate::peer::{Dialer, wire};
+use crate::port::{Audience, Grace, Port, serve};
+use crate::scripted_node;
+use crate::server::routes::{bootstrap_peer_router, peer_router};
+use crate::tls::{Tls, Verifier};
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::{ClientMessage, PeerEvent, PeerHandle};
+use lograft_config::PortTls;
+use lograft_net::Listener;
+use lograft_os::clock::today;
+use lograft_proto::{DESCRIPTOR_SET, v1};
+
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// The member in whose name all requests are sent.
+const N2: NodeId = NodeId::new(2);
+
+/// Certificates of the cluster's CA that pass the TLS handshake and belong to no member.
+const NON_MEMBERS: [&str; 3] = ["web1", "removed", "other-cluster"];
+
+/// The other callers that are not n2. `plaintext` has no certificate.
+const OTHER_IMPOSTORS: [&str; 5] = ["n3", "client", "expired", "other-ca", "plaintext"];
+
+/// One valid request from n2 for each method.
+fn requests() -> Vec<(&'static str, Vec<u8>)> {
+    let (cluster_id, from, to) = (IDENTITY.cluster.get(), N2.get(), IDENTITY.node.get());
+    macro_rules! from_n2 {
+        ($message:ident { $($field:ident: $value:expr),* }) => {{
+            #[allow(clippy::needless_update)]
+            let message = v1::$message { cluster_id, from, to, $($field: $value,)* ..Default::default() };
+            message.encode_to_vec()
+        }};
+    }
+    let read_index = Some(v1::forward_request::Request::ReadIndex(v1::ReadIndexRequest {}));
+    let join = v1::JoinRequest { name: "n2".to_owned(), incarnation: 1, ..Default::default() };
+    vec![
+        ("Handshake", from_n2!(HandshakeRequest { name: "n2".to_owned() })),
+        ("AppendEntries", from_n2!(AppendEntriesRequest { term: 1, leader_id: from })),
+        ("Pulse", from_n2!(PulseRequest {})),
+        ("RequestVote", from_n2!(RequestVoteRequest { term: 1, candidate_id: from })),
+        ("TimeoutNow", from_n2!(TimeoutNowRequest { term: 1, leader_id: from })),
+        ("Forward", from_n2!(ForwardRequest { timeout_ms: 1000, request: read_index })),
+        ("InstallSnapshot", from_n2!(InstallSnapshotRequest { term: 1, leader_id: from })),
+        ("Join", join.encode_to_vec()),
+        ("Status", from_n2!(MemberStatusRequest {})),
+    ]
+}
+
+/// The gRPC prefix that announces a message of this length.
+fn prefix(length: usize) -> Vec<u8> {
+    [&[0][..], &u32::try_from(length).unwrap().to_be_bytes()].concat()
+}
+
+fn framed(message: &[u8]) -> Vec<u8> {
+    [&prefix(message.len()), message].concat()
+}
+
+fn issue_certificates(dir: &Path) {
+    let ca = Authority::create(dir, YEAR).unwrap();
+    for name in ["n1", "n2", "n3", "web1", "removed"] {
+        ca.issue_node(name, &[], YEAR).unwrap();
+    }
+    let named_n2 = || {
+        let mut params = params("n2", YEAR);
+        params.subject_alt_names = vec![SanType::DnsName("n2".try_into().unwrap())];
+        params
+    };
+    let (mut client, mut expired, mut bound) = (named_n2(), named_n2(), named_n2());
+    client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+    expired.not_after = (today() - Duration::from_secs(60)).into();
+    bound.subject_alt_names.push(SanType::URI("lograft://1/n2".try_into().unwrap()));
+    let mut unknown = params("n4", YEAR);
+    let uri = format!("lograft://{}/n4", IDENTITY.cluster);
+    unknown.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
+    for (name, params) in
+        [("n4", unknown), ("client", client), ("expired", expired), ("other-cluster", bound)]
+    {
+        ca.issue(name, params).unwrap();
+    }
+    let other = Authority::create(&dir.join("other"), YEAR).unwrap().issue("n2", named_n2()).unwrap();
+    let Pair { cert, key } = Pair::at(dir, "other-ca");
+    std::fs::rename(other.cert, cert).unwrap();
+    std::fs::rename(other.key, key).unwrap();
+}
+
+fn tls(dir: &Path, name: &str) -> Arc<Tls> {
+    let Pair { cert, key } = Pair::at(dir, name);
+    let verifier = Verifier::Peers { member: name.to_owned(), cluster: Default::default() };
+    Arc::new(
+        Tls::open(PortTls { cert, key, trusted_ca: Some(Authority::files(dir).cert) }, verifier).unwrap(),
+    )
+}
+
+/// The peer port of n1.
+struct PeerPort {
+    dir: tempfile::TempDir,
+    address: std::net::SocketAddr,
+}
+
+impl PeerPort {
+    async fn open(routes: axum::Router) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        issue_certificates(dir.path());
+        let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let port = Port::new(Audience::Peers, routes, &Limits::default(), 1000, Grace(PATIENCE));
+        tokio::spawn(serve(listener, port.with_tls(Some(tls(dir.path(), "n1"))), std::future::pending()));
+        Self { dir, address }
+    }
+
+    /// Calls a method with this certificate. Returns the first response, or why there is none.
+    async fn call(&self, identity: &str, method: &str, body: axum::body::Body) -> Result<Bytes, Status> {
+        let channel = if identity == "plaintext" {
+            Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect().await.ok()
+        } else {
+            let dialer = Dialer::new(Some(tls(self.dir.path(), identity)), None);
+            dialer.connect("n1", &format!("https://{}", self.address), |endpoint| endpoint).await.ok()
+        };
+        let mut channel = channel.ok_or_else(|| Status::unavailable("no connection"))?;
+        let request =
+            Request::post(format!("/{SERVICE_NAME}/{method}")).header("content-type", "application/grpc");
+        let request = request.body(Body::new(body)).unwrap();
+        let call = async {
+            let broken = |error| Status::from_error(Box::new(error));
+            std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(broken)?;
+            let (head, mut body) = channel.call(request).await.map_err(broken)?.into_parts();
+            let mut trailers = head.headers;
+            while let Some(frame) = std::future::poll_fn(|context| {
+                http_body::Body::poll_frame(std::pin::Pin::new(&mut body), context)
+            })
+            .await
+            {
+                match frame?.into_data() {
+                    Ok(data) if data.is_empty() => {}
+                    Ok(data) => return Ok(data.slice(prefix(0).len()..)),
+                    Err(frame) => trailers = frame.into_trailers().unwrap(),
+                }
+            }
+            Err(Status::from_header_map(&trailers).unwrap_or_else(|| Status::unknown("no status")))
+        };
+        timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{method} does not respond to {identity}"))
+    }
+}
+
+/// A member whose peers are n2 and n3.
+struct Node {
+    port: PeerPort,
+    actor: PeerHandle,
+    lane: mpsc::Receiver<PeerEvent>,
+    mailbox: mpsc::Receiver<ClientMessage>,
+    /// The response to the question whether a sender was removed.
+    removal: Option<Refusal>,
+    _stop: watch::Sender<bool>,
+}
+
+/// What came of a call.
+#[derive(Debug)]
+enum Outcome {
+    /// The request had an effect, or got a response that is no refusal.
+    Served,
+    Refused(Status),
+}
+
+impl Node {
+    async fn start() -> Self {
+        let (handle, mailbox) = scripted_node::handle(Limits::default());
+        let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
+        actor.knows(vec![member(2), member(3)]);
+        let (stop, stopping) = watch::channel(false);
+        let files = SnapshotFiles::new(Path::new("unused"), IDENTITY.cluster);
+        let api = crate::api::Api::new(handle.clone(), files.clone(), "test");
+        let service =
+            RaftService::new(actor.clone(), handle.clone(), testing::own_introduction(), files, stopping);
+        let port = PeerPort::open(peer_router(handle, Gate::new(service.reporting(Arc::new(api))))).await;
+        Self { port, actor, lane, mailbox, removal: None, _stop: stop }
+    }
+
+    async fn call(&mut self, identity: &str, method: &str, body: impl Into<axum::body::Body>) -> Outcome {
+        let mut call = self.port.call(identity, method, body.into()).boxed();
+        let mut streams = Vec::new();
+        let response = loop {
+            tokio::select! {
+                biased;
+                _ = self.mailbox.recv() => return Outcome::Served,
+                Some(event) = self.lane.recv() => match event {
+                    PeerEvent::Event(Event::Refused) => {}
+                    PeerEvent::StreamOpened { stream, .. } => streams.push(stream),
+                    PeerEvent::StreamEnded { .. } => streams.clear(),
+                    PeerEvent::Removal { respond, .. } => drop(respond.send(self.removal.clone())),
+                    _ => return Outcome::Served,
+                },
+                response = &mut call => break response,
+            }
+        };
+        match response {
+            Err(status) => Outcome::Refused(status),
+            // A forwarded request is refused in a response.
+            Ok(response) if method == "Forward" => {
+                match v1::ForwardResponse::decode(response).unwrap().response {
+                    Some(v1::forward_response::Response::Error(error)) => {
+                        Outcome::Refused(Status::aborted(error.message))
+                    }
+                    _ => Outcome::Served,
+                }
+            }
+            Ok(_) => Outcome::Served,
+        }
+    }
+}
+
+#[test]
+fn every_method_has_a_request_in_the_table() {
+    /// The parts of `google.protobuf.FileDescriptorSet` that name methods.
+    #[derive(Message)]
+    struct Files(#[prost(message, repeated, tag = "1")] Vec<File>);
+    #[derive(Message)]
+    struct File(#[prost(message, repeated, tag = "6")] Vec<Described>);
+    #[derive(Message)]
+    struct Described(#[prost(string, tag = "1")] String, #[prost(message, repeated, tag = "2")] Vec<Method>);
+    #[derive(Message)]
+    struct Method(#[prost(string, tag = "1")] String);
+
+    let mut services = Files::decode(DESCRIPTOR_SET).unwrap().0.into_iter().flat_map(|file| file.0);
+    let raft = services.find(|service| service.0 == "Raft").unwrap();
+    let mut described: Vec<_> = raft.1.into_iter().map(|method| method.0).collect();
+    let mut tested: Vec<_> = requests().into_iter().map(|(method, _)| method).collect();
+    described.sort();
+    tested.sort_unstable();
+    assert_eq!(described, tested);
+}
+
+#[tokio::test]
+async fn every_method_refuses_every_wrong_identity() {
+    for (method, request) in requests() {
+        let mut node = Node::start().await;
+        for identity in NON_MEMBERS.into_iter().chain(OTHER_IMPOSTORS) {
+            let outcome = node.call(identity, method, framed(&request)).await;
+            assert!(matches!(outcome, Outcome::Refused(_)), "{method} serves {identity}");
+        }
+        let outcome = node.call("n2", method, framed(&request)).await;
+        assert!(matches!(outcome, Outcome::Served), "{method} must serve n2: {outcome:?}");
+    }
+}
+
+#[tokio::test]
+async fn no_method_waits_for_a_large_message_from_a_non_member() {
+    let mut node = Node::start().await;
+    for (method, _) in requests() {
+        for identity in NON_MEMBERS {
+            // The rest of the message never arrives.
+            let announced = Ok::<_, Infallible>(prefix(MAX_UNAUTHENTICATED_BYTES + 1));
+            let announced = stream::iter([announced]).chain(stream::pending());
+            let outcome = node.call(identity, method, axum::body::Body::from_stream(announced)).await;
+            let code =
+                if SMALL_CALLS.contains(&method) { Code::InvalidArgument } else { Code::PermissionDenied };
+            let is_refused = matches!(&outcome, Outcome::Refused(status) if status.code() == code);
+            assert!(is_refused, "{method} for {identity}: {outcome:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_open_stream_of_a_removed_member_is_not_read_any_further() {
+    let mut node = Node::start().await;
+    let (parts, body) = mpsc::channel::<Result<_, Infallible>>(1);
+    let body = axum::body::Body::from_stream(ReceiverStream::new(body));
+    let removal = async {
+        let opened = node.lane.recv().await;
+        assert!(matches!(opened, Some(PeerEvent::StreamOpened { .. })), "{opened:?}");
+        node.actor.knows(Vec::new());
+        parts.send(Ok(prefix(MAX_PEER_MESSAGE_BYTES))).await.unwrap();
+        assert!(matches!(node.lane.recv().await, Some(PeerEvent::Event(Event::Refused))));
+        assert!(matches!(node.lane.recv().await, Some(PeerEvent::StreamEnded { .. })));
+    };
+    let (response, ()) = tokio::join!(node.port.call("n2", "AppendEntries", body), removal);
+    response.expect_err("the stream ends without a response");
+}
+
+#[tokio::test]
+async fn a_removed_member_learns_of_its_removal() {
+    let mut node = Node::start().await;
+    let index = LogIndex::new(9);
+    node.actor.knows(Vec::new());
+    node.removal = Some(Refusal::Removed { node: N2, index });
+    for (method, request) in
+        requests().into_iter().filter(|(method, _)| ["Handshake", "RequestVote"].contains(method))
+    {
+        let Outcome::Refused(status) = node.call("n2", method, framed(&request)).await else {
+            panic!("{method}")
+        };
+        assert_eq!(wire::removed_at(&status), Some(index), "{method}");
+    }
+}
+
+#[tokio::test]
+async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
+    let (callers, mut called) = mpsc::channel(16);
+    let service = NewcomerService {
+        name: "n1".to_owned(),
+        would_found: Some(IDENTITY.cluster),
+        incarnation: 1,
+        feature_level: 1,
+        is_restored: false,
+        others: vec!["n2".to_owned(), "n3".to_owned()],
+        callers,
+        ignored: Arc::default(),
+    };
+    let port = PeerPort::open(bootstrap_peer_router(service)).await;
+    let hello_from = |cluster_id, name: &str| {
+        let peer_urls = vec![format!("https://{name}:2380")];
+        let hello =
+            v1::HandshakeRequest { cluster_id, name: name.to_owned(), peer_urls, ..Default::default() };
+        framed(&hello.encode_to_vec()).into()
+    };
+    let hello = |name: &str| hello_from(IDENTITY.cluster.get(), name);
+    for identity in ["web1", "removed"].into_iter().chain(OTHER_IMPOSTORS) {
+        for (method, request) in requests() {
+            let response = port.call(identity, method, framed(&request).into()).await;
+            assert!(response.is_err(), "{method} serves {identity}");
+        }
+        port.call(identity, "Handshake", hello("n2")).await.unwrap_err();
+    }
+    port.call("web1", "Handshake", hello("web1")).await.unwrap_err();
+    // A listed name in another cluster, whichever cluster it claims.
+    port.call("other-cluster", "Handshake", hello("n2")).await.unwrap_err();
+    port.call("other-cluster", "Handshake", hello_from(1, "n2")).await.unwrap_err();
+    assert!(called.try_recv().is_err(), "the node would ask a non-member whether to join its cluster");
+    port.call("n2", "Handshake", hello("n2")).await.unwrap_err();
+    assert_eq!(called.try_recv().unwrap().name, "n2");
+    port.call("n4", "Handshake", hello("n4")).await.unwrap_err();
+    assert_eq!(
+        called.try_recv().unwrap().name,
+        "n4",
+        "a later member whose certificate is bound to the cluster"
+    );
+
+    let large = v1::JoinRequest { name: "n".repeat(MAX_UNAUTHENTICATED_BYTES), ..Default::default() };
+    let refused = port.call("web1", "Join", framed(&large.encode_to_vec()).into()).await.unwrap_err();
+    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
+}
+
+#[tokio::test]
+async fn no_forwarded_request_is_read_from_a_member_that_the_node_does_not_know() {
+    let mut node = Node::start().await;
+    let announced =
+        stream::iter([Ok::<_, Infallible>(prefix(MAX_PEER_MESSAGE_BYTES))]).chain(stream::pending());
+    let outcome = node.call("n4", "Forward", axum::body::Body::from_stream(announced)).await;
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+#[tokio::test]
+async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_fit() {
+    /// Refuses every new node in the name of cluster 2.
+    async fn refuse() -> axum::response::Response {
+        let answer = v1::join_response::Answer::Refused.into();
+        let refusal = v1::JoinResponse { answer, cluster_id: 2, node_id: N2.get(), ..Default::default() };
+        let trailers = Status::ok("").into_http::<()>().into_parts().0.headers;
+        let frames = [
+            http_body::Frame::data(Bytes::from(framed(&refusal.encode_to_vec()))),
+            http_body::Frame::trailers(trailers),
+        ];
+        Response::new(axum::body::Body::new(Frames(frames.into())))
+    }
+    struct Frames(std::collections::VecDeque<http_body::Frame<Bytes>>);
+    impl http_body::Body for Frames {
+        type Data = Bytes;
+        type Error = Infallible;
+
+        fn poll_frame(
+            mut self: std::pin::Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<http_body::Frame<Bytes>, Infallible>>> {
+            Poll::Ready(self.0.pop_front().map(Ok))
+        }
+    }
+
+    let port = PeerPort::open(axum::Router::new().fallback(refuse)).await;
+    // "other-cluster" is bound to cluster 1.
+    for (identity, claimed, counts) in [("n2", 2, true), ("n2", 1, false), ("other-cluster", 2, false)] {
+        let newcomer = Newcomer {
+            name: "n2".to_owned(),
+            incarnation: 1,
+            feature_level: 1,
+            would_found: None,
+            others: Vec::new(),
+            has_lasting_address: true,
+            is_local: true,
+            is_restored: false,
+            dialer: Dialer::new(Some(tls(port.dir.path(), identity)), None),
+        };
+        let peer_urls = vec![format!("https://{}", port.address)];
+        let caller = Caller { name: "n1".to_owned(), cluster: ClusterId::new(claimed), peer_urls, wants: N2 };
+        assert_eq!(newcomer.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
+    }
+}

@@ -1,0 +1,573 @@
+//! The link to one peer: a task that connects, delivers the contents of its [`Outbox`], and brings back
+//! responses.
+//!
+//! It has two connections. The *data* connection carries a stream of entries and a stream of forwarded requests, which
+//! can take seconds on a slow network. The *control* connection carries a stream of heartbeats and single calls for
+//! votes, which must never queue behind those. Each kind also leaves the outbox on its own, so that entries that must be
+//! read from disk hold up only entries, and requests that the leader accepts slowly hold up only requests.
+//!
+//! When any part of the link breaks, all of it is torn down, and the core learns that messages in flight are lost.
+//! Forwarded requests that had left have an unknown outcome; the others are handed back. Then the link looks for the peer
+//! again, at all of its URLs at the same time. The pause between two attempts at a URL doubles up to a bound.
+//!
+//! A link that works is replaced when the peer's URL changes, and over TLS hourly and when there are new certificates. It
+//! keeps serving until its replacement is connected. Then the peer answers what was forwarded to it, and the streams end
+//! in order.
+//!
+//! When this node no longer needs a link to the peer, the actor closes the outbox. The link is then torn down in the
+//! same way, for good.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt};
+use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+use lograft_node::{DiskWatermark, Envelope, ForwardFailure, ForwardId, Introduction, Payloads};
+use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
+use lograft_storage::{HostOs, LogReader, ReadError};
+use lograft_types::{Entry, Identity, Member, NodeId};
+use prometheus::Histogram;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Request, Status, Streaming};
+use tracing::{debug, info, warn};
+
+use super::dialer::Dialer;
+use super::introduction::OwnIntroduction;
+use super::pulse::Pulse;
+use super::wire;
+use lograft_actor::tasks::{blocking, spawn};
+use lograft_actor::{ActorGone, Outbox, Parcel, PeerHandle};
+use lograft_net::wording;
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
+
+/// The first and the longest pause before another attempt to connect to a URL. A new node waits longer for somebody who
+/// looks for it there ([`crate::peer::join`]).
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(320));
+
+/// How long a peer has to answer a handshake. Pings detect a dead connection sooner.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Messages that may wait between this task and the connection: few, so that the outbox bounds the backlog.
+const WIRE_QUEUE: usize = 8;
+
+/// Flow control windows: large enough for everything the core allows in flight.
+const WINDOW_BYTES: u32 = 16 << 20;
+
+/// A link to one peer.
+#[derive(Debug)]
+pub struct Link {
+    /// The peer.
+    pub peer: Member,
+    /// Where to look for it now.
+    pub urls: watch::Receiver<Vec<String>>,
+    /// Where responses go.
+    pub actor: PeerHandle,
+    /// Connects to it.
+    pub dialer: Dialer,
+    /// The messages to deliver.
+    pub outbox: Arc<Outbox>,
+    /// Reads entries that are no longer in memory.
+    pub reader: LogReader<HostOs>,
+    /// What this node says about itself.
+    pub introduction: OwnIntroduction,
+    /// How long a peer may be silent before it is considered dead.
+    pub silence: Duration,
+    /// How long heartbeats take to be answered.
+    pub(crate) round_trips: Histogram,
+}
+
+/// The connections of a link, and what the peer has said in the handshake.
+struct Session {
+    url: String,
+    data: RaftClient<Channel>,
+    control: RaftClient<Channel>,
+    introduction: Introduction,
+    /// What it has heard of this node's disk.
+    heard: DiskWatermark,
+}
+
+/// Why a link broke.
+#[derive(Debug, thiserror::Error)]
+enum Broken {
+    #[error("{}", wording::of_status(.0))]
+    Status(#[from] Status),
+    #[error("no connection: {}", wording::innermost(.0))]
+    Connect(#[from] tonic::transport::Error),
+    #[error("the peer ended the stream")]
+    Ended,
+    #[error("node {node} is at its address: check the addresses of --initial-cluster")]
+    OtherNode { node: NodeId },
+    #[error("another data directory of the same name is at its address, of another life of this cluster")]
+    OtherLife,
+    #[error("this node needs no link to it any more")]
+    Closed,
+    #[error("two processes answer at its address")]
+    TwoProcesses,
+    #[error(transparent)]
+    ActorGone(#[from] ActorGone),
+}
+
+/// A heartbeat, by its request id, and when it left.
+type Beat = Mutex<(u64, Instant)>;
+
+/// Forwarded requests that have left and have no response yet.
+type OpenForwards = Mutex<BTreeSet<ForwardId>>;
+
+impl Link {
+    /// Connects and delivers until the outbox is closed, the actor has ended or the task is aborted.
+    pub async fn run(self) {
+        // Only the first failure of an outage is a warning.
+        let mut has_warned = false;
+        loop {
+            let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
+            match &broken {
+                Broken::ActorGone(_) => return,
+                Broken::Closed => {
+                    info!(peer = %self.peer.name, "the link to the peer has ended: it is not needed any more");
+                    return;
+                }
+                Broken::Status(status) => self.learn_of_removal(status).await,
+                Broken::Connect(_)
+                | Broken::Ended
+                | Broken::OtherNode { .. }
+                | Broken::OtherLife
+                | Broken::TwoProcesses => {}
+            }
+            warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
+            has_warned = true;
+            // If the outbox is closed meanwhile, the next attempt finds that out.
+            tokio::time::sleep(BACKOFF.0).await;
+        }
+    }
+
+    /// Finds the peer, and delivers over that session and its replacements until one breaks.
+    async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, Broken> {
+        self.actor.unreachable(self.peer.id).await?;
+        let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
+        loop {
+            info!(peer = %self.peer.name, url = session.url, "linked");
+            self.actor.handshake(self.peer.id, session.introduction.clone(), session.heard).await?;
+            session = self.deliver(session).await?;
+        }
+    }
+
+    /// Looks for the peer until it is found, and starts over when its URLs change.
+    async fn find(&self, has_warned: &mut bool) -> Session {
+        let mut urls = self.urls.clone();
+        loop {
+            let known = urls.borrow_and_update().clone();
+            tokio::select! {
+                session = self.find_at(&known, has_warned) => return session,
+                Ok(()) = urls.changed() => {}
+            }
+        }
+    }
+
+    /// Tries all URLs at the same time, again and again, until the peer answers at one of them. Any of them may be out of
+    /// date, and whatever is there now may accept connections and say nothing.
+    async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
+        let mut attempts = FuturesUnordered::new();
+        // The first URL is that of the configuration, and has a head start.
+        let places = (0..).map(|place| BACKOFF.0 * place);
+        attempts.extend(urls.iter().zip(places).map(|(url, pause)| self.attempt(url, pause)));
+        let mut failures = BTreeMap::new();
+        while let Some((url, pause, connected)) = attempts.next().await {
+            let broken = match connected {
+                Ok(session) => return session,
+                Err(broken) => broken,
+            };
+            if let Broken::Status(status) = &broken {
+                self.learn_of_removal(status).await;
+            }
+            debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
+            failures.insert(url, format!("{url}: {broken}"));
+            if failures.len() == urls.len() && !std::mem::replace(has_warned, true) {
+                let broken = failures.values().cloned().collect::<Vec<_>>().join("; ");
+                warn!(peer = %self.peer.name, broken, "no link to the peer; retrying");
+            }
+            attempts.push(self.attempt(url, (pause * 2).clamp(BACKOFF.0, BACKOFF.1)));
+        }
+        // Nobody says where it is.
+        std::future::pending().await
+    }
+
+    /// Tries this URL after a pause. Returns both.
+    async fn attempt<'a>(
+        &self,
+        url: &'a String,
+        pause: Duration,
+    ) -> (&'a String, Duration, Result<Session, Broken>) {
+        tokio::time::sleep(pause).await;
+        (url, pause, self.connect(url).await)
+    }
+
+    /// Tells the node if the peer's status says that this node was removed.
+    async fn learn_of_removal(&self, status: &Status) {
+        if let Some(index) = wire::removed_at(status) {
+            // An actor that has ended needs to know nothing.
+            let _ = self.actor.removed(index).await;
+        }
+    }
+
+    async fn unless_closed<T>(&self, work: impl Future<Output = Result<T, Broken>>) -> Result<T, Broken> {
+        tokio::select! {
+            biased;
+            () = self.outbox.closed() => Err(Broken::Closed),
+            done = work => done,
+        }
+    }
+
+    /// Returns once the peer is no longer looked for at this URL.
+    async fn moved_from(&self, url: &str) {
+        let mut urls = self.urls.clone();
+        if urls.wait_for(|urls| !urls.iter().any(|known| known == url)).await.is_err() {
+            // The outbox is closed, too, which ends the link.
+            std::future::pending().await
+        }
+    }
+
+    /// Opens both connections of a link.
+    async fn connect(&self, url: &str) -> Result<Session, Broken> {
+        let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
+        if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
+            return Err(Broken::TwoProcesses);
+        }
+        let heard = wire::heard_from_wire(answer.heard);
+        Ok(Session { url: url.to_owned(), data, control, introduction: wire::introduction!(answer), heard })
+    }
+
+    /// Opens one connection, and checks in a handshake that it leads to the peer.
+    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), Broken> {
+        let settings = |endpoint| {
+            keep_alive(self.silence)(endpoint)
+                .initial_stream_window_size(WINDOW_BYTES)
+                .initial_connection_window_size(WINDOW_BYTES)
+        };
+        let channel = self.dialer.connect_once(&self.peer.name, url, settings).await?;
+        let mut client = RaftClient::new(channel)
+            .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
+        let of_peer = self.outbox.heard();
+        let hello = wire::handshake_to_wire(self.envelope(), self.introduction.now(), of_peer);
+        let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
+        let mut hello = Request::new(v1::HandshakeRequest { is_search, url: url.to_owned(), ..hello });
+        hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
+        let answer = client.handshake(hello).await?.into_inner();
+        let envelope: Envelope = wire::envelope!(answer);
+        if let Err(refusal) = envelope.check(self.identity()) {
+            return Err(Status::failed_precondition(refusal.to_string()).into());
+        }
+        if envelope.from != self.peer.id {
+            self.actor.refused().await?;
+            return Err(Broken::OtherNode { node: envelope.from });
+        }
+        if of_peer.incarnation != 0 && of_peer.incarnation != answer.incarnation {
+            self.actor.refused().await?;
+            return Err(Broken::OtherLife);
+        }
+        Ok((client, answer))
+    }
+
+    /// Serves a session until it breaks or its replacement is connected, and tears it down. Returns the replacement.
+    async fn deliver(&self, session: Session) -> Result<Session, Broken> {
+        let outstanding = OpenForwards::default();
+        self.outbox.link_up();
+        let (dialer, peer, url) = (self.dialer.clone(), self.peer.name.clone(), session.url.clone());
+        let pulse = Pulse { dialer, peer, url, envelope: self.envelope(), silence: self.silence };
+        let served = async {
+            tokio::select! {
+                never = pulse.while_leading(self.actor.leads().subscribe()) => match never {},
+                served = self.serve(session, &outstanding) => served,
+            }
+        };
+        let served = self.unless_closed(served).await;
+        self.tear_down(outstanding, served.as_ref().err()).await?;
+        served
+    }
+
+    /// Waits until the session at `url` should be replaced, and connects its replacement.
+    async fn replacement(&self, url: &str) -> Session {
+        tokio::select! {
+            () = self.moved_from(url) => {}
+            () = self.dialer.outdated() => {}
+        }
+        self.find(&mut false).await
+    }
+
+    async fn serve(&self, session: Session, outstanding: &OpenForwards) -> Result<Session, Broken> {
+        let Session { url, mut data, mut control, .. } = session;
+        let replacement = self.replacement(&url).boxed();
+        let (heartbeats, heartbeat_queue) = mpsc::channel(WIRE_QUEUE);
+        let (entries, entry_queue) = mpsc::channel(WIRE_QUEUE);
+        let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
+        let beat = Mutex::new((0, Instant::now()));
+        let level = self.introduction.settled().feature_level;
+        let mut forwarder = data.clone();
+        let (heartbeat_answers, entry_answers, forward_answers) = tokio::try_join!(
+            control.append_entries(ReceiverStream::new(heartbeat_queue)),
+            data.append_entries(ReceiverStream::new(entry_queue)),
+            forwarder.forward(wire::forward_stream(ReceiverStream::new(forward_queue), level)),
+        )?;
+        let mut answers = stream::select(heartbeat_answers.into_inner(), entry_answers.into_inner());
+        let next = {
+            let mut others = pin!(async {
+                tokio::try_join!(
+                    self.deliver_urgent(control, &heartbeats, &beat),
+                    self.deliver_entries(&entries),
+                    self.bring_back_appends(&mut answers, &beat),
+                    self.bring_back_forwards(forward_answers.into_inner(), outstanding),
+                )
+                .map(|(never, ..)| never)
+            });
+            let next = tokio::select! {
+                Err(broken) = &mut others => return Err(broken),
+                Err(broken) = self.deliver_forwards(forwards, outstanding) => return Err(broken),
+                next = replacement => next,
+            };
+            // The stream of forwarded requests is closed now, and the peer ends it after its last response. Heartbeats
+            // continue, but new requests wait, so there is a limit.
+            let _ = timeout(self.silence, others).await;
+            next
+        };
+        // Streams that end in order do not make the peer suspect this node.
+        drop((heartbeats, entries));
+        let _ = timeout(self.silence / 4, self.bring_back_appends(&mut answers, &beat)).await;
+        Ok(next)
+    }
+
+    async fn deliver_urgent(
+        &self,
+        client: RaftClient<Channel>,
+        appends: &mpsc::Sender<v1::AppendEntriesRequest>,
+        beat: &Beat,
+    ) -> Result<Never, Broken> {
+        loop {
+            match self.outbox.next_urgent().await {
+                Parcel::Vote(vote) => self.ask_for_vote(client.clone(), vote),
+                Parcel::TimeoutNow(request) => self.hand_over(client.clone(), request),
+                Parcel::Heartbeat(heartbeat) => {
+                    if !heartbeat.is_notice {
+                        *beat.lock().unwrap_or_else(PoisonError::into_inner) =
+                            (heartbeat.request_id, Instant::now());
+                    }
+                    let message = wire::append_to_wire(self.envelope(), &heartbeat, Vec::new());
+                    appends.send(message).await.map_err(|_| Broken::Ended)?;
+                }
+            }
+        }
+    }
+
+    async fn deliver_forwards(
+        &self,
+        forwards: mpsc::Sender<v1::ForwardRequest>,
+        outstanding: &OpenForwards,
+    ) -> Result<Never, Broken> {
+        // The link may break at any await, which ends this loop. So it first reserves a place in both channels: a
+        // request taken from the outbox then leaves, or is reported, at once.
+        let mut report = self.actor.reserve().await?;
+        loop {
+            let place = forwards.reserve().await.map_err(|_| Broken::Ended)?;
+            match self.outbox.next_forward().await {
+                Ok(forward) => {
+                    outstanding.lock().unwrap_or_else(PoisonError::into_inner).insert(forward.id);
+                    place.send(wire::forward_to_wire(self.envelope(), forward));
+                }
+                Err(id) => {
+                    report.forward_done(id, Err(ForwardFailure::NotTaken));
+                    report = self.actor.reserve().await?;
+                }
+            }
+        }
+    }
+
+    /// A separate call with a timeout. The election backoff bounds how many are open.
+    fn ask_for_vote(&self, mut client: RaftClient<Channel>, vote: RequestVote) {
+        let port = self.actor.clone();
+        let peer = self.peer.id;
+        let mut request = Request::new(wire::vote_to_wire(self.envelope(), &vote));
+        request.set_timeout(self.silence);
+        spawn(async move {
+            match client.request_vote(request).await {
+                Ok(answer) => {
+                    let (envelope, response) = wire::vote_response_from_wire(answer.get_ref());
+                    // An actor that has ended counts no votes.
+                    let _ = respond(&port, peer, envelope, response).await;
+                }
+                Err(status) => {
+                    if let Some(index) = wire::removed_at(&status) {
+                        let _ = port.removed(index).await;
+                    }
+                    debug!(status = wording::of_status(&status), "a vote request got no response");
+                }
+            }
+        });
+    }
+
+    /// A separate call, like that for a vote. Each handover makes one, and repeats it at each heartbeat until it has an
+    /// effect.
+    fn hand_over(&self, mut client: RaftClient<Channel>, request: TimeoutNow) {
+        let port = self.actor.clone();
+        let peer = self.peer.id;
+        let mut request = Request::new(wire::timeout_now_to_wire(self.envelope(), &request));
+        request.set_timeout(self.silence);
+        spawn(async move {
+            match client.timeout_now(request).await {
+                Ok(answer) => {
+                    let (envelope, response) = wire::timeout_now_response_from_wire(answer.get_ref());
+                    // An actor that has ended hands nothing over.
+                    let _ = respond(&port, peer, envelope, response).await;
+                }
+                Err(status) => debug!(status = wording::of_status(&status), "a handover got no response"),
+            }
+        });
+    }
+
+    async fn deliver_entries(
+        &self,
+        appends: &mpsc::Sender<v1::AppendEntriesRequest>,
+    ) -> Result<Never, Broken> {
+        loop {
+            let (request, payloads) = self.outbox.next_append().await;
+            let entries = match payloads {
+                Payloads::Cached(entries) => Some(entries),
+                Payloads::InLog => self.read(&request).await?,
+            };
+            if let Some(entries) = entries {
+                let message = wire::append_to_wire(self.envelope(), &request, entries);
+                appends.send(message).await.map_err(|_| Broken::Ended)?;
+            }
+        }
+    }
+
+    /// Returns exactly the entries that the request names, or none. If they were replaced, this node no longer leads
+    /// and must not send the message. If they cannot be read, the node must find another way for the peer.
+    async fn read(&self, request: &AppendEntries) -> Result<Option<Vec<Entry>>, ActorGone> {
+        let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else {
+            return Ok(None);
+        };
+        let (first, last) = (first.id.index, last.id.index);
+        let reader = self.reader.clone();
+        let entries = match blocking(move || reader.read(first, last, usize::MAX)).await {
+            Ok(entries) => entries,
+            Err(error) => {
+                match &error {
+                    ReadError::Corrupt { index, .. } => self.actor.entry_damaged(*index, &error).await?,
+                    // The disk does not say which of them it cannot read. If it is a later one, the next attempt begins
+                    // closer to it.
+                    ReadError::Io { .. } => self.actor.entry_damaged(first, &error).await?,
+                    ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
+                        debug!(peer = %self.peer.name, %error, "entries for a peer have left the log");
+                    }
+                }
+                return Ok(None);
+            }
+        };
+        let as_named = entries.iter().map(|entry| entry.id).eq(request.entries.iter().map(|meta| meta.id));
+        Ok(as_named.then_some(entries))
+    }
+
+    async fn bring_back_appends(
+        &self,
+        answers: &mut (impl Stream<Item = Result<v1::AppendEntriesResponse, Status>> + Unpin),
+        beat: &Beat,
+    ) -> Result<Never, Broken> {
+        while let Some(answer) = answers.next().await.transpose()? {
+            let (id, left_at) = *beat.lock().unwrap_or_else(PoisonError::into_inner);
+            if id == answer.request_id {
+                self.round_trips.observe(left_at.elapsed().as_secs_f64());
+            }
+            self.outbox.peer_has_clients(!answer.has_no_clients);
+            let (envelope, response) = wire::append_response_from_wire(&answer);
+            respond(&self.actor, self.peer.id, envelope, response).await?;
+        }
+        Err(Broken::Ended)
+    }
+
+    async fn bring_back_forwards(
+        &self,
+        mut answers: Streaming<v1::ForwardResponse>,
+        outstanding: &OpenForwards,
+    ) -> Result<Never, Broken> {
+        // As above: with a reserved place, a response is reported as soon as it is read. Otherwise it could be lost
+        // with the link.
+        let mut report = self.actor.reserve().await?;
+        while let Some(answer) = answers.message().await? {
+            let id = ForwardId(answer.id);
+            // Ignore keepalives, and a response to a request that was never sent or already has one.
+            if outstanding.lock().unwrap_or_else(PoisonError::into_inner).remove(&id) {
+                report.forward_done(id, wire::forward_response_from_wire(answer, &self.peer.name));
+                report = self.actor.reserve().await?;
+            }
+        }
+        Err(Broken::Ended)
+    }
+
+    async fn tear_down(&self, outstanding: OpenForwards, broken: Option<&Broken>) -> Result<(), ActorGone> {
+        for forward in self.outbox.link_down() {
+            self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
+        }
+        for id in outstanding.into_inner().unwrap_or_else(PoisonError::into_inner) {
+            let failure = match broken {
+                Some(Broken::Status(status)) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
+                Some(broken) => {
+                    let reason = format!("the link to the leader {} broke: {broken}", self.peer.name);
+                    ForwardFailure::Lost { reason }
+                }
+                None => {
+                    let reason = format!("the link to the leader {} was replaced", self.peer.name);
+                    ForwardFailure::Lost { reason }
+                }
+            };
+            self.actor.forward_done(id, Err(failure)).await?;
+        }
+        self.actor.link_lost(self.peer.id).await
+    }
+
+    fn identity(&self) -> Identity {
+        self.actor.identity()
+    }
+
+    fn envelope(&self) -> Envelope {
+        self.actor.envelope_to(self.peer.id)
+    }
+}
+
+/// Pings a connection on which nothing has arrived for `silence`, and closes it if the ping takes as long again.
+pub(super) fn keep_alive(silence: Duration) -> impl FnOnce(Endpoint) -> Endpoint {
+    move |endpoint| {
+        endpoint.http2_keep_alive_interval(silence).keep_alive_timeout(silence).keep_alive_while_idle(true)
+    }
+}
+
+/// Where to connect to a peer: each attempt takes the next of its URLs. Nobody can connect to a peer without any.
+pub(super) fn url(urls: &[String], attempt: usize) -> String {
+    urls.get(attempt % urls.len().max(1)).cloned().unwrap_or_default()
+}
+
+/// Passes a response that arrived on the link to `peer` on to the node. A response from any other node is refused and
+/// counted: one member must not be able to vote or acknowledge for another.
+async fn respond(
+    actor: &PeerHandle,
+    peer: NodeId,
+    envelope: Envelope,
+    response: Response,
+) -> Result<(), ActorGone> {
+    if envelope.from == peer {
+        return actor.response(envelope, response).await;
+    }
+    warn!(%peer, from = %envelope.from, "a response of another node on the link to a peer is refused");
+    actor.refused().await
+}
+
+/// The result of a loop that ends only with an error.
+type Never = std::convert::Infallible;
+
+#[cfg(test)]
+mod tests;

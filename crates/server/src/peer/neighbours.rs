@@ -1,0 +1,82 @@
+//! Asks the other members for their status, so that one node can show the whole cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use lograft_node::{Header, MemberStatus};
+use prost::Message;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use super::Dialer;
+use lograft_net::wording;
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
+
+/// How long a member may take to answer once it is connected.
+const PATIENCE: Duration = Duration::from_millis(800);
+
+/// How long connecting to a member may take.
+///
+/// 2 s, less than the dialer allows: a client is waiting, by default for 5 s, and the links have resolved the name already.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connections to members for this purpose, by URL. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Neighbours {
+    dialer: Dialer,
+    channels: Arc<Mutex<BTreeMap<String, Channel>>>,
+}
+
+impl Neighbours {
+    pub(crate) fn new(dialer: Dialer) -> Self {
+        Self { dialer, channels: Arc::default() }
+    }
+
+    /// The status of a member. `own`: who asks.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub(crate) async fn status(
+        &self,
+        own: Header,
+        member: &MemberStatus,
+    ) -> Result<v1::StatusResponse, String> {
+        let answer = self.ask(own, member).await;
+        if answer.is_err() {
+            self.channels().retain(|url, _| !member.peer_urls.contains(url));
+        }
+        answer
+    }
+
+    async fn ask(&self, own: Header, member: &MemberStatus) -> Result<v1::StatusResponse, String> {
+        let url = member.peer_urls.first().ok_or("nobody knows where it is")?;
+        let known = self.channels().get(url).cloned();
+        let channel = match known {
+            Some(channel) => channel,
+            None => {
+                let connecting = self.dialer.connect(&member.name, url, |endpoint| endpoint);
+                let channel = timeout(CONNECT_TIMEOUT, connecting)
+                    .await
+                    .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
+                let channel = channel.map_err(|error| wording::innermost(&error))?;
+                self.channels().entry(url.clone()).or_insert(channel).clone()
+            }
+        };
+        let request = v1::MemberStatusRequest {
+            cluster_id: own.cluster.get(),
+            from: own.node.get(),
+            to: member.id.get(),
+            run_id: 0,
+        };
+        let answer = timeout(PATIENCE, RaftClient::new(channel).status(request)).await;
+        let answer = answer.map_err(|_| format!("no answer within {} ms", PATIENCE.as_millis()))?;
+        let answer = answer.map_err(|status| wording::of_status(&status))?.into_inner();
+        v1::StatusResponse::decode(answer.status).map_err(|error| error.to_string())
+    }
+
+    fn channels(&self) -> std::sync::MutexGuard<'_, BTreeMap<String, Channel>> {
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,504 @@
+//! The receiver of database files. It takes one file at a time, from any sender.
+//!
+//! The receiver first asks the node whether it needs the file at all. If so, it writes the chunks to a temporary file.
+//! Once all have arrived, it reads the file back from the disk, checks it as a whole, and renames it. Only then does it
+//! ask the node to install the file. The node responds once the install is durable, and that response is the last one
+//! of the stream.
+//!
+//! The part that has arrived outlives its stream, so that a transfer of the same file can go on where it broke off,
+//! even under another leader. A newer stream replaces an older one, and another file replaces the part that has
+//! arrived.
+//!
+//! All work on files runs on threads that may block.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft_node::{Envelope, InstallRequest, PeerRequest, PeerResult, Refusal, SnapshotInfo};
+use lograft_raft as raft;
+use lograft_storage::HostOs;
+use lograft_storage::database::{DatabaseError, DatabaseFile, DatabaseReceiver, Progress, ReceiveError};
+use lograft_types::{ClusterId, Membership, Term};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, watch};
+use tokio::time::{Instant, interval_at, timeout};
+use tonic::{Status, Streaming};
+use tracing::{info, warn};
+
+use super::proof::Proof;
+use super::service::{gone, refused};
+use super::wire;
+use lograft_actor::PeerHandle;
+use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
+use lograft_actor::tasks::{blocking, spawn};
+use lograft_proto::v1;
+
+/// The largest database file that a node takes: far more than fits into a node's memory.
+const MAX_FILE_BYTES: u64 = 1 << 40;
+
+/// The largest chunk. This version sends a quarter of that.
+const MAX_CHUNK_BYTES: usize = 1 << 20;
+
+/// Responses that may wait between a stream and its connection. If the sender does not read them, this node stops
+/// reading its chunks.
+const ANSWERS: usize = 16;
+
+/// A stream ends after waiting this long for its next message.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// How long a part of a file is kept, so that another stream can go on with it.
+const PART_PATIENCE: Duration = Duration::from_secs(120);
+
+/// How often the last acknowledgement is repeated while the file is checked and installed.
+const REPEAT: Duration = Duration::from_secs(1);
+
+/// The most threads that check a file, so that the other cores keep serving.
+const CHECK_THREADS: usize = 2;
+
+/// What this node receives, over all streams. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Receiver {
+    actor: PeerHandle,
+    files: SnapshotFiles,
+    incoming: Arc<Mutex<IncomingFile>>,
+    /// Whose turn it is.
+    turns: Arc<watch::Sender<Turn>>,
+    /// True once the node has answered every request and takes no more.
+    stopping: watch::Receiver<bool>,
+}
+
+/// The file that is being received.
+#[derive(Debug, Default)]
+enum IncomingFile {
+    #[default]
+    Nothing,
+    /// A part of it, or all of it, but unchecked.
+    Part(DatabaseReceiver<HostOs>),
+    /// All of it, checked. A start would take it once it has its name, so its sender is proved once more before that.
+    Verified(DatabaseReceiver<HostOs>, DatabaseFile<HostOs>),
+    /// It is durable under its name, but the node has not taken it yet, for example because an old leader sent it.
+    Whole(SnapshotInfo, Membership),
+}
+
+/// The stream that may write: the newest.
+#[derive(Clone, Copy, Debug, Default)]
+struct Turn {
+    term: Term,
+    number: u64,
+}
+
+/// One stream, after its first message.
+struct Stream<'a> {
+    receiver: &'a Receiver,
+    requests: Streaming<v1::InstallSnapshotRequest>,
+    answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    proof: Proof,
+    envelope: Envelope,
+    install: InstallRequest,
+    turn: u64,
+}
+
+type IncomingGuard = OwnedMutexGuard<IncomingFile>;
+
+impl Receiver {
+    /// Receives for one node. When `stopping` becomes true, streams end.
+    pub(crate) fn new(actor: PeerHandle, files: SnapshotFiles, stopping: watch::Receiver<bool>) -> Self {
+        let turns = Arc::new(watch::Sender::new(Turn::default()));
+        Self { actor, files, incoming: Arc::default(), turns, stopping }
+    }
+
+    /// Reads a stream, and returns the responses.
+    pub(super) fn open(
+        &self,
+        proof: Proof,
+        requests: Streaming<v1::InstallSnapshotRequest>,
+    ) -> mpsc::Receiver<Result<v1::InstallSnapshotResponse, Status>> {
+        let (answers, answered) = mpsc::channel(ANSWERS);
+        let receiver = self.clone();
+        spawn(async move {
+            if let Err(status) = receiver.receive(proof, requests, answers.clone()).await {
+                // The sender may be gone.
+                let _ = timeout(PATIENCE, answers.send(Err(status))).await;
+            }
+        });
+        answered
+    }
+
+    async fn receive(
+        &self,
+        mut proof: Proof,
+        mut requests: Streaming<v1::InstallSnapshotRequest>,
+        answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    ) -> Result<(), Status> {
+        let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
+        let (envelope, install) = self.read(&first).await?;
+        self.prove(&mut proof, envelope).await?;
+        // The node checks the envelope and the numbers before anything else.
+        let asked = PeerRequest::Install(install.clone());
+        match self.actor.call(envelope, asked).await.map_err(gone)? {
+            Err(Refusal::FileWanted(_)) => {}
+            // The node does not need the file, or an old leader sent it.
+            answer => return answer_last(&answers, self.last_response(answer, &install)?).await,
+        }
+        let size_bytes = install.file.size_bytes;
+        if size_bytes == 0 || size_bytes > MAX_FILE_BYTES {
+            let message =
+                format!("refused: a database file of {size_bytes} bytes (the limit is {MAX_FILE_BYTES})");
+            return Err(Status::invalid_argument(message));
+        }
+        let turn = self.take_turn(install.term)?;
+        let mut stream = Stream { receiver: self, requests, answers, proof, envelope, install, turn };
+        let result = stream.run(first).await;
+        if let Err(status) = &result {
+            let (peer, index) = (stream.envelope.from, stream.install.file.last.index.get());
+            warn!(%peer, index, reason = status.message(), "a transfer of a database file broke off");
+        }
+        let receiver = self.clone();
+        spawn(async move { receiver.clean_up(turn).await });
+        result
+    }
+
+    /// Reads a message; one that cannot be read is refused and counted.
+    async fn read(&self, message: &v1::InstallSnapshotRequest) -> Result<(Envelope, InstallRequest), Status> {
+        match wire::install_from_wire(message) {
+            Ok(read) => Ok(read),
+            Err(refusal) => Err(self.refuse(&refusal).await),
+        }
+    }
+
+    /// Refuses and counts a message from somebody else than it says, or from a member that was removed meanwhile.
+    async fn prove(&self, proof: &mut Proof, envelope: Envelope) -> Result<(), Status> {
+        match proof.check(envelope.from).await {
+            Ok(()) => Ok(()),
+            Err(refusal) => Err(self.refuse(&refusal).await),
+        }
+    }
+
+    async fn refuse(&self, refusal: &Refusal) -> Status {
+        // The caller must not wait for the count, and the actor may have ended.
+        let _ = self.actor.refused().await;
+        refused(refusal)
+    }
+
+    /// The last response to a stream.
+    fn last_response(
+        &self,
+        answer: PeerResult,
+        install: &InstallRequest,
+    ) -> Result<v1::InstallSnapshotResponse, Status> {
+        match answer {
+            Ok((to, raft::Response::InstallSnapshot(response))) => {
+                let envelope = self.actor.envelope_to(to);
+                Ok(wire::install_response_to_wire(envelope, &response, install.file.size_bytes))
+            }
+            Ok(_) => Err(Status::internal("a database file got the response to something else")),
+            Err(refusal) => Err(refused(&refusal)),
+        }
+    }
+
+    /// Takes the turn for a new stream, which ends older ones. Fails if a stream of a newer term has the turn.
+    fn take_turn(&self, term: Term) -> Result<u64, Status> {
+        let taken = self.turns.send_if_modified(|turn| {
+            let is_newer = term >= turn.term;
+            if is_newer {
+                *turn = Turn { term, number: turn.number + 1 };
+            }
+            is_newer
+        });
+        if taken { Ok(self.turns.borrow().number) } else { Err(replaced()) }
+    }
+
+    /// Drops the part of a file if no other stream goes on with it in time.
+    async fn clean_up(&self, turn: u64) {
+        let (mut turns, mut stopping) = (self.turns.subscribe(), self.stopping.clone());
+        tokio::select! {
+            () = tokio::time::sleep(PART_PATIENCE) => {}
+            _ = turns.wait_for(|now| now.number != turn) => return,
+            // The next start removes it.
+            _ = stopping.wait_for(|stop| *stop) => return,
+        }
+        let mut held = Arc::clone(&self.incoming).lock_owned().await;
+        if self.turns.borrow().number == turn {
+            blocking(move || drop_part(&mut held)).await;
+        }
+    }
+}
+
+impl Stream<'_> {
+    async fn run(&mut self, first: v1::InstallSnapshotRequest) -> Result<(), Status> {
+        let lock = Arc::clone(&self.receiver.incoming).lock_owned();
+        let held = self.unless_over(lock).await?;
+        let (mut held, mut next_offset) = self.begin(held).await?;
+        let (peer, bytes) = (self.envelope.from, self.install.file.size_bytes);
+        let index = self.install.file.last.index.get();
+        info!(%peer, index, bytes, offset = next_offset, "receiving a database file");
+        let mut message = first;
+        loop {
+            (held, next_offset) = self.take(held, message, next_offset).await?;
+            self.answer(self.acknowledgement(next_offset)).await?;
+            if next_offset == bytes {
+                break;
+            }
+            let Some(next) = self.next_message().await? else { return Ok(()) };
+            self.check(&next).await?;
+            self.receiver.prove(&mut self.proof, self.envelope).await?;
+            message = next;
+        }
+        let membership = self.repeating(self.finish(held)).await?;
+        info!(%peer, index, bytes, "received a database file");
+        let whole = InstallRequest { received: Some(membership), ..self.install.clone() };
+        let call = self.receiver.actor.call(self.envelope, PeerRequest::Install(whole));
+        let answer = self.repeating(async { self.unless_over(call).await }).await?.map_err(gone)?;
+        let last = self.receiver.last_response(answer, &self.install)?;
+        answer_last(&self.answers, last).await
+    }
+
+    /// Finds the offset to go on at: after the part of this file that has arrived, or 0 for a new file.
+    async fn begin(&self, mut held: IncomingGuard) -> Result<(IncomingGuard, u64), Status> {
+        let SnapshotInfo { id, size_bytes, .. } = self.install.file;
+        match &*held {
+            IncomingFile::Part(part) if part.id() == id && part.size_bytes() == size_bytes => {
+                let next_offset = part.next_offset();
+                return Ok((held, next_offset));
+            }
+            IncomingFile::Whole(file, _) if file.id == id && file.size_bytes == size_bytes => {
+                return Ok((held, size_bytes));
+            }
+            IncomingFile::Verified(part, _) if part.id() == id && part.size_bytes() == size_bytes => {
+                return Ok((held, size_bytes));
+            }
+            IncomingFile::Part(_)
+            | IncomingFile::Verified(..)
+            | IncomingFile::Whole(..)
+            | IncomingFile::Nothing => {}
+        }
+        let dir = self.receiver.files.clone();
+        let begun = blocking(move || {
+            // Its temporary file goes first.
+            *held = IncomingFile::Nothing;
+            let part = DatabaseReceiver::begin(HostOs, dir.dir(), id, size_bytes)?;
+            *held = IncomingFile::Part(part);
+            Ok((held, 0))
+        });
+        self.unless_over(begun).await?.map_err(|error| unfit(&error))
+    }
+
+    /// Writes the data of a message. Returns where the next chunk must begin.
+    async fn take(
+        &self,
+        mut held: IncomingGuard,
+        message: v1::InstallSnapshotRequest,
+        next_offset: u64,
+    ) -> Result<(IncomingGuard, u64), Status> {
+        let v1::InstallSnapshotRequest { offset, data, crc32c, .. } = message;
+        if data.len() > MAX_CHUNK_BYTES {
+            let refusal = format!("a chunk of {} bytes (the limit is {MAX_CHUNK_BYTES})", data.len());
+            return Err(self.receiver.refuse(&Refusal::Malformed(refusal)).await);
+        }
+        let written = blocking(move || {
+            let IncomingFile::Part(part) = &mut *held else { return Ok((held, next_offset)) };
+            match part.chunk(offset, &data, crc32c) {
+                Ok(next_offset) => Ok((held, next_offset)),
+                Err(error) => {
+                    if let ReceiveError::Failed(_) = error {
+                        drop_part(&mut held);
+                    }
+                    Err(error)
+                }
+            }
+        });
+        self.unless_over(written).await?.map_err(|error| unfit(&error))
+    }
+
+    /// Reads the file back, checks it and gives it its name. Returns the configuration in it. If this stream loses its
+    /// turn, the next one of this file goes on from here.
+    async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
+        let mut proof = self.proof.clone();
+        loop {
+            // The sender decides how long this takes, by the size of the file.
+            self.receiver.prove(&mut proof, self.envelope).await?;
+            if let IncomingFile::Whole(file, membership) = &*held {
+                assert_eq!(file.id, self.install.file.id, "the file that was announced");
+                return Ok(membership.clone());
+            }
+            let (cluster, announced) = (self.receiver.files.cluster(), self.install.file);
+            let stepped = blocking(move || {
+                let stepped = step(&mut held, cluster, announced);
+                if stepped.is_err() {
+                    drop_part(&mut held);
+                }
+                stepped.map(|()| held)
+            });
+            held = self.unless_over(stepped).await?.map_err(|error| of_file(&error))?;
+        }
+    }
+
+    /// Checks that a message belongs to the transfer that this stream announced.
+    async fn check(&self, message: &v1::InstallSnapshotRequest) -> Result<(), Status> {
+        let (envelope, install) = self.receiver.read(message).await?;
+        if let Err(refusal) = envelope.check(self.receiver.actor.identity()) {
+            return Err(self.receiver.refuse(&refusal).await);
+        }
+        if (envelope, &install) != (self.envelope, &self.install) {
+            let refusal = Refusal::Malformed("a chunk of another transfer than was announced".to_owned());
+            return Err(self.receiver.refuse(&refusal).await);
+        }
+        Ok(())
+    }
+
+    async fn next_message(&mut self) -> Result<Option<v1::InstallSnapshotRequest>, Status> {
+        let over = over(self.receiver, &self.answers, self.turn);
+        tokio::select! {
+            biased;
+            status = over => Err(status),
+            message = next_message(&mut self.requests) => message,
+        }
+    }
+
+    fn acknowledgement(&self, next_offset: u64) -> v1::InstallSnapshotResponse {
+        let envelope = self.receiver.actor.envelope_to(self.envelope.from);
+        wire::received_to_wire(envelope, self.install.term, next_offset)
+    }
+
+    async fn answer(&self, answer: v1::InstallSnapshotResponse) -> Result<(), Status> {
+        // The next wait notices if the sender is gone.
+        self.unless_over(self.answers.send(Ok(answer))).await.map(drop)
+    }
+
+    /// Runs `work`, which takes a while, and repeats the last acknowledgement to show the sender that this node is
+    /// alive.
+    async fn repeating<T>(&self, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        let mut repeat = interval_at(Instant::now() + REPEAT, REPEAT);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return done,
+                _ = repeat.tick() => {
+                    // If the channel is full, an acknowledgement is on its way already.
+                    let _ = self.answers.try_send(Ok(self.acknowledgement(self.install.file.size_bytes)));
+                }
+            }
+        }
+    }
+
+    /// Runs `work`, unless this stream is over first. Work on another thread then still runs to its end, and the stream
+    /// with the next turn waits for it.
+    async fn unless_over<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            status = over(self.receiver, &self.answers, self.turn) => Err(status),
+            done = work => Ok(done),
+        }
+    }
+}
+
+/// Waits until a stream is over: it has lost its turn, its sender is gone, or the node stops.
+async fn over(
+    receiver: &Receiver,
+    answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    turn: u64,
+) -> Status {
+    let (mut turns, mut stopping) = (receiver.turns.subscribe(), receiver.stopping.clone());
+    tokio::select! {
+        _ = turns.wait_for(|now| now.number != turn) => replaced(),
+        () = answers.closed() => Status::cancelled("the sender is gone"),
+        // A dropped sender means that the node has stopped.
+        _ = stopping.wait_for(|stop| *stop) => Status::unavailable("the node is shutting down"),
+    }
+}
+
+/// The next step after all bytes have arrived. The last but one checks the file, and the last one gives it its name.
+fn step(
+    incoming: &mut IncomingFile,
+    cluster: ClusterId,
+    announced: SnapshotInfo,
+) -> Result<(), DatabaseError> {
+    let mut verified = None;
+    if let IncomingFile::Part(part) = incoming {
+        let Progress::Done(file) = part.step()? else { return Ok(()) };
+        check_header(&file, cluster, announced)?;
+        lograft_node::verify(&file, load_threads().min(CHECK_THREADS))?;
+        verified = Some(file);
+    }
+    *incoming = match (std::mem::take(incoming), verified) {
+        (IncomingFile::Part(part), Some(file)) => IncomingFile::Verified(part, file),
+        (IncomingFile::Verified(part, file), _) => {
+            let file = part.install(file)?;
+            IncomingFile::Whole(SnapshotInfo::from(&file), file.header().configuration.clone())
+        }
+        (unchanged, _) => unchanged,
+    };
+    Ok(())
+}
+
+/// Whether a file is the one that was announced.
+fn check_header(
+    file: &DatabaseFile<HostOs>,
+    cluster: ClusterId,
+    announced: SnapshotInfo,
+) -> Result<(), DatabaseError> {
+    let header = file.header();
+    if header.cluster != cluster {
+        let path = file.path().to_owned();
+        return Err(DatabaseError::Foreign { path, found: header.cluster, expected: cluster });
+    }
+    if header.last != announced.last {
+        let reason = format!("it covers entries up to {}, not {}", header.last, announced.last);
+        return Err(file.damaged(reason));
+    }
+    header.configuration.check().map_err(|error| file.damaged(error.to_string()))
+}
+
+/// Drops what has arrived of a file.
+fn drop_part(incoming: &mut IncomingFile) {
+    if let IncomingFile::Part(part) | IncomingFile::Verified(part, _) = std::mem::take(incoming)
+        && let Err(error) = part.abort()
+    {
+        warn!(%error, "cannot remove the part of a database file that has arrived");
+    }
+}
+
+async fn answer_last(
+    answers: &mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+    last: v1::InstallSnapshotResponse,
+) -> Result<(), Status> {
+    // The sender may be gone.
+    let _ = timeout(PATIENCE, answers.send(Ok(last))).await;
+    Ok(())
+}
+
+async fn next_message(
+    requests: &mut Streaming<v1::InstallSnapshotRequest>,
+) -> Result<Option<v1::InstallSnapshotRequest>, Status> {
+    let message = timeout(PATIENCE, requests.message()).await;
+    message.unwrap_or_else(|_| Err(Status::deadline_exceeded("no chunk came")))
+}
+
+fn replaced() -> Status {
+    Status::aborted("a newer transfer has taken its place")
+}
+
+fn unfit(error: &ReceiveError) -> Status {
+    match error {
+        ReceiveError::OutOfOrder { .. } | ReceiveError::PastSize { .. } => {
+            Status::out_of_range(error.to_string())
+        }
+        ReceiveError::Crc { .. } => Status::data_loss(error.to_string()),
+        ReceiveError::NoSpace { .. } => Status::resource_exhausted(error.to_string()),
+        ReceiveError::Failed(error) => of_file(error),
+    }
+}
+
+fn of_file(error: &DatabaseError) -> Status {
+    match error {
+        error if error.is_disk_full() => Status::resource_exhausted(error.to_string()),
+        DatabaseError::Io { .. } => Status::internal(error.to_string()),
+        DatabaseError::Damaged { .. } => Status::data_loss(error.to_string()),
+        DatabaseError::Newer { .. } | DatabaseError::Foreign { .. } => {
+            Status::failed_precondition(error.to_string())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

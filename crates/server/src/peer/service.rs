@@ -1,0 +1,545 @@
+//! The peer service: requests from other nodes to this one.
+
+mod appends;
+pub(super) mod forwards;
+mod pulses;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use lograft_node::limits::Limits;
+use lograft_node::{ClientRequest, Envelope, Introduction, Refusal, RequestError, ResponseBody};
+use lograft_raft as raft;
+use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
+use prost::Message;
+use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, info, warn};
+
+use super::dialer::Dialer;
+use super::introduction::OwnIntroduction;
+use super::proof::{Listed, Proof, Registry, UNNAMED};
+use super::receiver::Receiver;
+use super::wire;
+use crate::peer::join::{Caller, Newcomer, Verdict, judge};
+use crate::tls::Certificate;
+use lograft_actor::rate_limited_log::RecentLines;
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::tasks::{done, spawn};
+use lograft_actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle, RequestOptions};
+use lograft_proto::v1;
+use lograft_proto::v1::join_response::Answer;
+use lograft_proto::v1::raft_server::Raft;
+
+/// Provides the status that this node reports to other members.
+pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
+    fn status(&self) -> futures_util::future::BoxFuture<'_, Result<v1::StatusResponse, Status>>;
+}
+
+/// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
+const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+
+/// The service of package `lograft.v1` on the peer port.
+#[derive(Clone, Debug)]
+pub struct RaftService {
+    actor: PeerHandle,
+    handle: NodeHandle,
+    introduction: OwnIntroduction,
+    /// Who is a member, if this node does not know them yet; `None`: nobody else.
+    registry: Option<Arc<Registry>>,
+    /// What this node says about itself to members that ask.
+    status_source: Option<Arc<dyn StatusSource>>,
+    /// Connects to nodes of another cluster that look for somebody here. One of them is asked at a time.
+    dialer: Arc<Mutex<Option<Dialer>>>,
+    /// Until when this node may still turn out to be where another cluster has a member.
+    probation_ends: Instant,
+    election_timeout: Duration,
+    receiver: Receiver,
+    /// What it has logged about others lately.
+    said: Arc<RecentLines>,
+    /// True once the node has answered every request and takes no more.
+    stopping: watch::Receiver<bool>,
+}
+
+type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, Status>> + Send>>;
+
+impl RaftService {
+    /// The service of one node.
+    ///
+    /// It sends `introduction` in handshakes, and stores the database files of peers in `files`.
+    ///
+    /// When `stopping` becomes true, each stream of forwarded requests ends after the responses that it still has to
+    /// deliver. The peer then closes the link. The stream of appends stays open until then: if it ended first, the peer
+    /// would tear the link down and lose those responses.
+    pub fn new(
+        actor: PeerHandle,
+        handle: NodeHandle,
+        introduction: OwnIntroduction,
+        files: SnapshotFiles,
+        stopping: watch::Receiver<bool>,
+    ) -> Self {
+        let receiver = Receiver::new(actor.clone(), files, stopping.clone());
+        let dialer = Arc::default();
+        let said = Arc::default();
+        let probation_ends = Instant::now();
+        Self {
+            actor,
+            handle,
+            introduction,
+            registry: None,
+            status_source: None,
+            dialer,
+            probation_ends,
+            election_timeout: Duration::from_secs(1),
+            receiver,
+            said,
+            stopping,
+        }
+    }
+
+    /// The same for a node that asks the members it knows about those that it does not. `listed`: those that its
+    /// operator has told it.
+    pub(crate) fn asking(self, dialer: Dialer, listed: Vec<Listed>) -> Self {
+        let Introduction { name, incarnation, .. } = self.introduction.settled();
+        let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
+        Self { registry: Some(Arc::new(registry)), ..self }
+    }
+
+    /// The same for a node with this election timeout.
+    pub(crate) fn with_election_timeout(self, election_timeout: Duration) -> Self {
+        Self { election_timeout, ..self }
+    }
+
+    /// The same for a node that tells the others its status.
+    pub(crate) fn reporting(self, source: Arc<dyn StatusSource>) -> Self {
+        Self { status_source: Some(source), ..self }
+    }
+
+    /// The same for a node that founded its cluster, and may for this long turn out to have taken the place of another
+    /// one's member.
+    pub(crate) fn on_probation(self, dialer: Dialer, lasts: Duration) -> Self {
+        Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
+    }
+
+    fn limits(&self) -> &Limits {
+        self.handle.limits()
+    }
+
+    /// What authenticates the calls of a connection with this certificate.
+    pub(super) fn proof(&self, certificate: Arc<Certificate>) -> Proof {
+        Proof::new(Some(certificate), &self.actor, self.registry.clone())
+    }
+
+    /// Refuses and counts a caller whose certificate belongs to no member.
+    /// `must_be_known`: it is not enough that this node may not have heard of the member yet.
+    pub(super) async fn authenticate(&self, proof: &mut Proof, must_be_known: bool) -> Result<(), Status> {
+        let checked = if must_be_known { proof.check_known().await } else { proof.check(UNNAMED).await };
+        let Err(refusal) = checked else { return Ok(()) };
+        Err(self.refuse(UNNAMED, &refusal).await)
+    }
+
+    /// Refuses and counts a message that is not for this node.
+    async fn admit(&self, envelope: Envelope) -> Result<(), Status> {
+        match envelope.check(self.actor.identity()) {
+            Ok(()) => Ok(()),
+            Err(refusal) => Err(self.refuse(envelope.from, &refusal).await),
+        }
+    }
+
+    /// Refuses and counts a message from somebody else than it says.
+    async fn prove(&self, mut proof: Proof, from: NodeId) -> Result<(), Status> {
+        match proof.check(from).await {
+            Ok(()) => Ok(()),
+            Err(refusal) => Err(self.refuse_unproved(from, None, refusal).await),
+        }
+    }
+
+    /// Refuses somebody whose certificate is no member's. Who was removed has to hear that: its name is nobody's since then.
+    async fn refuse_unproved(&self, from: NodeId, added_index: Option<LogIndex>, refusal: Refusal) -> Status {
+        let removal = self.actor.removal_of(from, added_index).await.ok().flatten();
+        self.refuse(from, &removal.unwrap_or(refusal)).await
+    }
+
+    /// The same for what only the members that this node knows may ask.
+    async fn prove_member(&self, mut proof: Proof, from: NodeId) -> Result<(), Status> {
+        match proof.check_member(from).await {
+            Ok(()) => Ok(()),
+            Err(refusal) => Err(self.refuse(from, &refusal).await),
+        }
+    }
+
+    async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
+        if self.said.is_news(format!("{peer} {refusal}")) {
+            warn!(%peer, %refusal, "a peer's message is refused");
+        }
+        // The caller must not wait for the count, and the actor may have ended.
+        let _ = self.actor.refused().await;
+        refused(refusal)
+    }
+
+    /// A node of another cluster looks for somebody here. If that is this node, which has another data directory, the node
+    /// must not serve.
+    fn check_displacement(&self, hello: &v1::HandshakeRequest, proof: &Proof) {
+        let Some(caller) = Caller::of(hello).filter(|caller| proof.may_be(&caller.name, caller.cluster))
+        else {
+            return;
+        };
+        // A member that is known at another address may be looked for anywhere.
+        if Instant::now() >= self.probation_ends || hello.is_search {
+            return;
+        }
+        let Some(dialer) = self.dialer.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
+        let service = self.clone();
+        spawn(async move {
+            let newcomer = Newcomer {
+                name: service.introduction.settled().name.clone(),
+                incarnation: service.introduction.settled().incarnation,
+                feature_level: 0,
+                would_found: None,
+                others: Vec::new(),
+                has_lasting_address: true,
+                is_local: false,
+                is_restored: false,
+                dialer: dialer.clone(),
+            };
+            if let Some(Err(why)) = newcomer.ask_caller(caller).await {
+                // An actor that has ended serves nobody.
+                let _ = service.actor.displaced(why.to_string()).await;
+            }
+            *service.dialer.lock().unwrap_or_else(PoisonError::into_inner) = Some(dialer);
+        });
+    }
+
+    /// The members.
+    async fn members(&self, which: ClientRequest) -> Result<Membership, Status> {
+        let answer = self.handle.request(which, RequestOptions::default()).await;
+        match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
+            ResponseBody::Members(membership) => Ok(membership),
+            _ => Err(Status::internal("a request for the members got the response to something else")),
+        }
+    }
+
+    /// Judges a new directory by the members that this node knows: the newest ones, and those that are committed.
+    async fn judge(&self, asks: &v1::JoinRequest) -> Result<(Verdict, Membership, Membership), Status> {
+        let cluster = self.actor.identity().cluster;
+        // A configuration that may not be committed yet can refuse a new directory, but never admits one.
+        let newest = self.members(ClientRequest::NewestMembers).await?;
+        let committed = self.members(ClientRequest::Members).await?;
+        let verdict = match judge(cluster, &newest, asks) {
+            refused @ Verdict::Refused(_) => refused,
+            _ if newest.index != committed.index => {
+                let why = "a configuration is not known to be committed yet: ask again";
+                return Err(Status::unavailable(why));
+            }
+            _ => judge(cluster, &committed, asks),
+        };
+        Ok((verdict, newest, committed))
+    }
+
+    /// Makes sure that this node knows the members as of now. `false`: no majority answers, so nobody knows better.
+    async fn catches_up(&self, newest: &Membership) -> Result<bool, Status> {
+        match self
+            .handle
+            .request(ClientRequest::Barrier, RequestOptions::with_timeout(CAUGHT_UP_WITHIN))
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(RequestError::ReadBehind { .. }) => Err(lags()),
+            // It has joined, and knows only whom it was told of then.
+            Err(_)
+                if newest.index == LogIndex::ZERO
+                    && self.introduction.settled().added_index > LogIndex::ZERO =>
+            {
+                Err(lags())
+            }
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Changes the members: the leader commits the change.
+    async fn change(&self, change: MemberChange) -> Result<Membership, Status> {
+        let answer =
+            self.handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await;
+        match answer.map_err(|error| Status::unavailable(error.to_string()))?.body {
+            ResponseBody::Members(membership) => Ok(membership),
+            _ => Err(Status::internal("a change of the members got the response to something else")),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Raft for RaftService {
+    async fn handshake(
+        &self,
+        request: Request<v1::HandshakeRequest>,
+    ) -> Result<Response<v1::HandshakeResponse>, Status> {
+        let mut proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let hello = request.into_inner();
+        if hello.cluster_id != self.actor.identity().cluster.get() {
+            self.check_displacement(&hello, &proof);
+        }
+        self.admit(wire::envelope!(hello)).await?;
+        let peer = NodeId::new(hello.from);
+        let heard = wire::heard_from_wire(hello.heard);
+        if let Err(refusal) = proof.check(peer).await {
+            if ![0, self.introduction.settled().incarnation].contains(&heard.incarnation) {
+                // What a directory of another life knows of the node is of no use to it.
+                return Err(self.refuse(peer, &refusal).await);
+            }
+            return Err(self.refuse_unproved(peer, Some(LogIndex::new(hello.added_index)), refusal).await);
+        }
+        let (version, url) = (hello.version, hello.url);
+        let introduction = wire::introduction!(hello);
+        debug!(%peer, version, introduction.name, introduction.feature_level, "handshake");
+        match self.actor.meet(peer, introduction, heard).await.map_err(gone)? {
+            Ok(heard) => {
+                self.introduction.reached(url);
+                let (envelope, introduction) = (self.actor.envelope_to(peer), self.introduction.now());
+                Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, heard)))
+            }
+            Err(refusal) => Err(self.refuse(peer, &refusal).await),
+        }
+    }
+
+    async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let asks = request.into_inner();
+        if let Err(refusal) = proof.check_name(&asks.name) {
+            return Err(self.refuse(UNNAMED, &refusal).await);
+        }
+        let cluster = self.actor.identity().cluster;
+        let (mut verdict, mut newest, mut committed) = self.judge(&asks).await?;
+        if matches!(verdict, Verdict::Refused(_)) && self.catches_up(&newest).await? {
+            (verdict, newest, committed) = self.judge(&asks).await?;
+        }
+        if !self.said.is_news(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
+            // It asks until it knows what it is.
+        } else if asks.peer_urls.is_empty() {
+            info!(name = asks.name, ?verdict, "a new data directory asks to join");
+        } else {
+            info!(name = asks.name, ?verdict, peer_urls = ?asks.peer_urls, "a member says that it has moved");
+        }
+        let membership = match verdict {
+            // It was added later, and knows only whom it was told of then.
+            Verdict::MayFound if self.introduction.settled().added_index > LogIndex::ZERO => {
+                return Err(lags());
+            }
+            Verdict::MayFound => {
+                let answer = Answer::MayFound.into();
+                let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
+                let response = v1::JoinResponse { answer, cluster_id, membership, ..Default::default() };
+                return Ok(Response::new(response));
+            }
+            Verdict::Refused(reason) => {
+                let answer = Answer::Refused.into();
+                let named = newest.find(&asks.name).filter(|member| member.name == asks.name);
+                let (cluster_id, node_id) = (cluster.get(), named.map_or(0, |member| member.id.get()));
+                let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..Default::default() };
+                return Ok(Response::new(response));
+            }
+            Verdict::Known if asks.peer_urls.is_empty() => committed,
+            Verdict::Known => {
+                let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
+                if status
+                    .members
+                    .iter()
+                    .any(|member| member.name == asks.name && !member.copy_urls.is_empty())
+                {
+                    // A copy of the directory must not take the member's address.
+                    return Err(refused(&Refusal::RunsTwice { name: asks.name }));
+                }
+                let peer_urls = lograft_config::check_peer_urls(&asks.name, &asks.peer_urls);
+                let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
+                self.change(MemberChange::Update { member: asks.name.clone(), peer_urls }).await?
+            }
+            Verdict::Awaited => {
+                let (name, incarnation) = (asks.name.clone(), asks.incarnation);
+                let feature_level = asks.feature_level;
+                // From now on, the cluster knows the node by its data directory.
+                self.change(MemberChange::Pin { name, incarnation, feature_level }).await?
+            }
+        };
+        let named = membership.find(&asks.name).filter(|member| member.incarnation == asks.incarnation);
+        let member =
+            named.ok_or_else(|| Status::unavailable("the members have changed meanwhile: ask again"))?;
+        Ok(Response::new(v1::JoinResponse {
+            answer: Answer::Joined.into(),
+            reason: String::new(),
+            cluster_id: cluster.get(),
+            node_id: member.id.get(),
+            added_index: member.added_index.get(),
+            membership: encoded(&membership)?,
+            ..Default::default()
+        }))
+    }
+
+    async fn status(
+        &self,
+        request: Request<v1::MemberStatusRequest>,
+    ) -> Result<Response<v1::MemberStatusResponse>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let v1::MemberStatusRequest { cluster_id, from, to, run_id } = request.into_inner();
+        let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
+        if from == self.actor.identity().node {
+            // It asks whether it is reached at some URL, and learns by the refusal whether it is this process.
+            let Introduction { name, run_id: own, .. } = self.introduction.settled();
+            return Err(refused(&match run_id {
+                other if other != 0 && other != *own => Refusal::RunsTwice { name: name.clone() },
+                _ => Refusal::ImpossibleSender(from),
+            }));
+        }
+        self.admit(Envelope { cluster, from, to, incarnation: 0 }).await?;
+        self.prove_member(proof, from).await?;
+        let Some(source) = &self.status_source else {
+            return Err(Status::unimplemented("this node tells nobody its status"));
+        };
+        let status = source.status().await?.encode_to_vec().into();
+        Ok(Response::new(v1::MemberStatusResponse { status }))
+    }
+
+    type AppendEntriesStream = BoxStream<v1::AppendEntriesResponse>;
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<v1::AppendEntriesRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let most = self.limits().max_stream_requests;
+        let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
+        Ok(Response::new(
+            appends::open(self.actor.clone(), proof, activity, request.into_inner(), most).await?,
+        ))
+    }
+
+    async fn pulse(
+        &self,
+        request: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Response<v1::PulseResponse>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
+        // A task of its own: this future is dropped when the connection breaks, and the actor must learn of that.
+        done(tokio::spawn(pulses::receive(self.clone(), proof, activity, request.into_inner()))).await?;
+        Ok(Response::new(v1::PulseResponse {}))
+    }
+
+    async fn request_vote(
+        &self,
+        request: Request<v1::RequestVoteRequest>,
+    ) -> Result<Response<v1::RequestVoteResponse>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let (envelope, request) = wire::vote_from_wire(request.get_ref());
+        self.prove(proof, envelope.from).await?;
+        match self.actor.call(envelope, request).await.map_err(gone)? {
+            Ok((to, raft::Response::RequestVote(response))) => {
+                let envelope = self.actor.envelope_to(to);
+                Ok(Response::new(wire::vote_response_to_wire(envelope, &response)))
+            }
+            Ok(_) => Err(Status::internal("a vote got the response to something else")),
+            Err(refusal) => Err(refused(&refusal)),
+        }
+    }
+
+    async fn timeout_now(
+        &self,
+        request: Request<v1::TimeoutNowRequest>,
+    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let (envelope, request) = wire::timeout_now_from_wire(request.get_ref());
+        self.prove(proof, envelope.from).await?;
+        match self.actor.call(envelope, request).await.map_err(gone)? {
+            Ok((to, raft::Response::TimeoutNow(response))) => {
+                let envelope = self.actor.envelope_to(to);
+                Ok(Response::new(wire::timeout_now_response_to_wire(envelope, response)))
+            }
+            Ok(_) => Err(Status::internal("a handover got the response to something else")),
+            Err(refusal) => Err(refused(&refusal)),
+        }
+    }
+
+    type ForwardStream = BoxStream<v1::ForwardResponse>;
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<v1::ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        let most = self.limits().max_stream_requests;
+        let (answers, answered) = mpsc::channel::<ForwardResult>(most);
+        let slots = Arc::new(Semaphore::new(most));
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let feature_level = wire::level_of(&request);
+        spawn(forwards::receive(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
+        let responses = ReceiverStream::new(answered).map(move |reply| {
+            slots.add_permits(1);
+            Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
+        });
+        // Keepalives spare the sender its pings, which would time out behind its entries on a slow link.
+        let mut keepalives =
+            interval_at(Instant::now() + self.election_timeout / 4, self.election_timeout / 4);
+        keepalives.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let responses = responses
+            .timeout_repeating(keepalives)
+            .map(|response| response.unwrap_or_else(|_| Ok(v1::ForwardResponse::default())));
+        let stopping = self.stopping.clone();
+        // Evaluated once all responses have been delivered.
+        let end = std::iter::once_with(move || stopping.borrow().then(|| Err(wire::took_no_more())));
+        Ok(Response::new(Box::pin(responses.chain(tokio_stream::iter(end.flatten())))))
+    }
+
+    type InstallSnapshotStream = ReceiverStream<Result<v1::InstallSnapshotResponse, Status>>;
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<v1::InstallSnapshotRequest>>,
+    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
+        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        Ok(Response::new(ReceiverStream::new(self.receiver.open(proof, request.into_inner()))))
+    }
+}
+
+/// Cancel safe.
+async fn use_slot(slots: &Semaphore) {
+    slots.acquire().await.expect("the slots are never closed").forget();
+}
+
+pub(super) fn refused(refusal: &Refusal) -> Status {
+    let status = match refusal {
+        Refusal::OtherCluster { .. }
+        | Refusal::OtherAddressee { .. }
+        | Refusal::Removed { .. }
+        | Refusal::OtherDirectory { .. }
+        | Refusal::OtherLife { .. }
+        | Refusal::RunsTwice { .. }
+        | Refusal::TooOld { .. }
+        | Refusal::SecondLeader { .. }
+        | Refusal::ImpossibleSender(_) => Status::failed_precondition(refusal.to_string()),
+        Refusal::OtherCertificate { .. } => Status::permission_denied(refusal.to_string()),
+        Refusal::SpeaksForAnother { .. }
+        | Refusal::ImplausibleNumber { .. }
+        | Refusal::TermZero
+        | Refusal::NoSequence { .. }
+        | Refusal::UnfitEntry { .. }
+        | Refusal::FileWanted(_)
+        | Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),
+    };
+    wire::with_removal(status, refusal)
+}
+
+fn lags() -> Status {
+    Status::unavailable("this member lags, and does not know the present members yet: ask again")
+}
+
+/// A configuration as it goes to other nodes.
+fn encoded(membership: &Membership) -> Result<Bytes, Status> {
+    membership.encode().map(Bytes::from).map_err(|error| Status::internal(error.to_string()))
+}
+
+pub(super) fn gone(_: ActorGone) -> Status {
+    Status::unavailable("the node is shutting down")
+}
+
+#[cfg(test)]
+mod tests;

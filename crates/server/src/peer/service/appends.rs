@@ -1,0 +1,146 @@
+//! A leader's stream of appends, as its follower serves it.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use lograft_net::wording;
+use lograft_node::{Envelope, PeerRequest, PeerResult, Refusal};
+use lograft_raft::{self as raft, AppendResult};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::StreamExt;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+use tracing::debug;
+
+use super::{BoxStream, gone, refused, use_slot};
+use crate::peer::proof::Proof;
+use crate::peer::wire;
+use lograft_actor::tasks::spawn;
+use lograft_actor::{Activity, PeerHandle};
+use lograft_proto::v1;
+
+/// Begins to hand these requests to the actor, of which `most` may be unanswered at a time. Returns their responses.
+///
+/// A notice that matches gets none. Each response says whether anybody waits here for the next notice.
+///
+/// # Errors
+/// The node has stopped.
+pub(super) async fn open(
+    actor: PeerHandle,
+    proof: Proof,
+    activity: Activity,
+    requests: Streaming<v1::AppendEntriesRequest>,
+    most: usize,
+) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
+    // One more than there can be requests: for the refusal of an invalid message.
+    let (answers, answered) = mpsc::channel(most + 1);
+    let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
+    let (slots, notice) = (Arc::new(Semaphore::new(most)), Arc::default());
+    let receiver = AppendReceiver {
+        actor: actor.clone(),
+        proof,
+        reply_to,
+        answers,
+        slots: Arc::clone(&slots),
+        most,
+        notice: Arc::clone(&notice),
+    };
+    spawn(receiver.run(requests));
+    Ok(Box::pin(ReceiverStream::new(answered).filter_map(move |answer: PeerResult| {
+        slots.add_permits(1);
+        match answer {
+            Ok((to, raft::Response::AppendEntries(response))) => {
+                let mut notice = notice.lock().unwrap_or_else(PoisonError::into_inner);
+                let is_of_notice = notice.take_if(|id| *id == response.request_id).is_some();
+                let is_wanted = !is_of_notice || !matches!(response.result, AppendResult::Matched { .. });
+                is_wanted.then(|| {
+                    let response = wire::append_response_to_wire(actor.envelope_to(to), &response);
+                    let has_no_clients = !actor.has_clients().load(Ordering::Relaxed);
+                    Ok(v1::AppendEntriesResponse { has_no_clients, ..response })
+                })
+            }
+            Ok(_) => Some(Err(Status::internal("an append got the response to something else"))),
+            Err(refusal) => Some(Err(refused(&refusal))),
+        }
+    })))
+}
+
+/// Reads one stream of appends and hands the requests to the actor.
+struct AppendReceiver {
+    actor: PeerHandle,
+    proof: Proof,
+    reply_to: raft::ReplyTo,
+    answers: mpsc::Sender<PeerResult>,
+    /// One for each request that may be unanswered at a time.
+    slots: Arc<Semaphore>,
+    /// The number of slots.
+    most: usize,
+    /// The id of the latest notice, until its response is made.
+    notice: Arc<Mutex<Option<u64>>>,
+}
+
+impl AppendReceiver {
+    async fn run(mut self, mut stream: Streaming<v1::AppendEntriesRequest>) {
+        let in_order = self.receive(&mut stream).await;
+        // An actor that has ended has no streams.
+        let _ = self.actor.stream_ended(self.reply_to, in_order).await;
+    }
+
+    /// Reads until the stream ends. Returns whether its sender closed it in order.
+    async fn receive(&mut self, stream: &mut Streaming<v1::AppendEntriesRequest>) -> bool {
+        loop {
+            let message = tokio::select! {
+                message = self.next_message(stream) => message,
+                // The receiver of the responses is gone; no more of them are wanted.
+                () = self.answers.closed() => return false,
+            };
+            match message {
+                Ok(Some(message)) => match self.read(message).await {
+                    Ok((envelope, request)) => {
+                        if self.actor.append(envelope, self.reply_to, request).await.is_err() {
+                            return true;
+                        }
+                    }
+                    Err(refusal) => {
+                        let _ = self.actor.refused().await;
+                        // The channel has a place reserved for this.
+                        let _ = self.answers.try_send(Err(refusal));
+                    }
+                },
+                Ok(None) => return self.answered().await,
+                Err(status) => {
+                    debug!(status = wording::of_status(&status), "a stream of appends broke");
+                    return false;
+                }
+            }
+        }
+    }
+
+    async fn read(&mut self, message: v1::AppendEntriesRequest) -> Result<(Envelope, PeerRequest), Refusal> {
+        if message.is_notice {
+            *self.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.request_id);
+        }
+        let (envelope, request) = wire::append_from_wire(message)?;
+        self.proof.check(envelope.from).await?;
+        Ok((envelope, request))
+    }
+
+    /// Waits for a slot, uses it up, and returns the next message.
+    async fn next_message(
+        &self,
+        stream: &mut Streaming<v1::AppendEntriesRequest>,
+    ) -> Result<Option<v1::AppendEntriesRequest>, Status> {
+        use_slot(&self.slots).await;
+        stream.message().await
+    }
+
+    /// The sender has closed its side but still expects its responses. Returns whether all were delivered.
+    async fn answered(&self) -> bool {
+        // The end of the stream has used up one slot.
+        let others = u32::try_from(self.most - 1).unwrap_or(u32::MAX);
+        tokio::select! {
+            _ = self.slots.acquire_many(others) => true,
+            () = self.answers.closed() => false,
+        }
+    }
+}

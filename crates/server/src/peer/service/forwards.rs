@@ -1,0 +1,97 @@
+//! A follower's stream of forwarded requests, as its leader serves it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use lograft_kv::Command;
+use lograft_node::limits::LARGEST_COMMAND_BYTES;
+use lograft_node::{ForwardRequest, RequestError};
+use lograft_types::{LeaseId, NodeId};
+use tokio::sync::{Semaphore, mpsc};
+use tonic::Streaming;
+
+use super::{RaftService, refused, use_slot};
+use crate::peer::proof::Proof;
+use crate::peer::wire;
+use lograft_actor::ForwardResult;
+use lograft_actor::tenants::Tenant;
+use lograft_proto::v1;
+
+/// Hands the requests of one stream to the actor, each with one of the `slots`.
+pub(super) async fn receive(
+    service: RaftService,
+    mut proof: Proof,
+    mut stream: Streaming<v1::ForwardRequest>,
+    answers: mpsc::Sender<ForwardResult>,
+    slots: Arc<Semaphore>,
+) {
+    let mut stopping = service.stopping.clone();
+    loop {
+        let next = async {
+            use_slot(&slots).await;
+            stream.message().await
+        };
+        let message = tokio::select! {
+            message = next => message,
+            // Needed even while all slots are in use, because then none will be released.
+            () = answers.closed() => return,
+            // The node has answered every request that it took, and takes no more.
+            _ = stopping.wait_for(|stop| *stop) => return,
+        };
+        let Ok(Some(mut message)) = message else { return };
+        let id = message.id;
+        let traceparent = std::mem::take(&mut message.traceparent);
+        let timeout = Duration::from_millis(message.timeout_ms);
+        let from = NodeId::new(message.from);
+        let tenant = Tenant::of(message.tenant, from);
+        let admitted = match service.admit(wire::envelope!(message)).await {
+            Ok(()) => proof.check_member(from).await.map_err(|refusal| refused(&refusal)),
+            Err(status) => Err(status),
+        };
+        let submit =
+            |request| service.handle.forwarded(id, tenant, request, timeout, answers.clone(), &traceparent);
+        let taken = match admitted {
+            Ok(()) => forwarded_request(message).and_then(submit),
+            Err(status) => Err(RequestError::Refused(status.message().to_owned())),
+        };
+        if let Err(error) = taken {
+            // The channel has a place for each request that may be unanswered.
+            let _ = answers.try_send(ForwardResult { id, result: Err(error) });
+        }
+    }
+}
+
+/// A command that this node cannot apply must not enter the log: it would stop every node.
+///
+/// The node that admitted the command has checked it against its own size limits.
+pub(in crate::peer) fn forwarded_request(
+    message: v1::ForwardRequest,
+) -> Result<ForwardRequest, RequestError> {
+    use v1::forward_request::Request;
+    match message.request {
+        Some(Request::Command(payload)) => {
+            let (size, limit) = (payload.len(), LARGEST_COMMAND_BYTES);
+            if size > limit {
+                return Err(RequestError::Refused(format!(
+                    "the command has {size} bytes, the limit is {limit}"
+                )));
+            }
+            Command::decode(&payload).map_err(|error| RequestError::Refused(error.to_string()))?;
+            Ok(ForwardRequest::Write(payload))
+        }
+        Some(Request::ReadIndex(_)) => Ok(ForwardRequest::ReadIndex),
+        Some(Request::LeaseTime(v1::LeaseTimeRequest { lease, keeps_alive })) => {
+            Ok(ForwardRequest::Lease { lease: LeaseId::new(lease), keeps_alive })
+        }
+        Some(Request::HandOver(request)) => {
+            Ok(ForwardRequest::HandOver(Some(NodeId::new(request.to)).filter(|to| to.get() != 0)))
+        }
+        Some(Request::Changes(json)) => match serde_json::from_slice(&json) {
+            Ok(changes) => Ok(ForwardRequest::Change(changes)),
+            Err(error) => {
+                Err(RequestError::NotChanged(format!("{error}: do all nodes run the same version?")))
+            }
+        },
+        None => Err(RequestError::Refused("request unknown to this version: upgrade this node".to_owned())),
+    }
+}

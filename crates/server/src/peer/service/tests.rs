@@ -1,0 +1,300 @@
+//! The peer service over real connections, with the test in place of the actor.
+
+use std::time::Duration;
+
+use lograft_node::limits::Limits;
+use lograft_node::{DiskWatermark, PeerRequest, PeerResult};
+use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo};
+use lograft_types::{Identity, LogIndex, NodeId, Term};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tonic::transport::{Channel, Endpoint};
+
+use super::*;
+use crate::peer::{Gate, testing};
+use crate::port::{Audience, Grace, Port, serve};
+use crate::scripted_node;
+use crate::server::routes::peer_router;
+use lograft_actor::{ClientMessage, PeerEvent, PendingForward};
+use lograft_net::Listener;
+use lograft_proto::v1::raft_client::RaftClient;
+
+const IDENTITY: Identity = Identity { cluster: scripted_node::CLUSTER, node: scripted_node::NODE };
+const PEER: NodeId = NodeId::new(2);
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// A client of the service, and what the actor would receive.
+async fn open(limits: Limits) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
+    let (handle, _script) = scripted_node::node(limits);
+    let (client, lane, _stop, _server) = open_for(handle, limits).await;
+    (client, lane)
+}
+
+/// Like [`open`], for a given node. Also returns a sender that stops the service, and the task that ends with it.
+async fn open_for(
+    handle: NodeHandle,
+    limits: Limits,
+) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>, watch::Sender<bool>, JoinHandle<()>) {
+    let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+    let (client, stop, server) = serve_for(actor, handle, limits).await;
+    (client, lane, stop, server)
+}
+
+async fn serve_for(
+    actor: PeerHandle,
+    handle: NodeHandle,
+    limits: Limits,
+) -> (RaftClient<Channel>, watch::Sender<bool>, JoinHandle<()>) {
+    let introduction = testing::own_introduction();
+    let (stop, stopping) = watch::channel(false);
+    let data = tempfile::tempdir().unwrap();
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let service = Gate::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
+    let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let port = Port::new(Audience::Peers, peer_router(handle, service), &limits, 8, Grace(PATIENCE));
+    let server = tokio::spawn(serve(listener, port, stop_after(stop.clone())));
+    let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
+    (RaftClient::new(channel), stop, server)
+}
+
+async fn stop_after(stop: watch::Sender<bool>) {
+    let _ = stop.subscribe().wait_for(|stop| *stop).await;
+}
+
+fn append(request_id: u64) -> v1::AppendEntriesRequest {
+    v1::AppendEntriesRequest {
+        cluster_id: IDENTITY.cluster.get(),
+        from: PEER.get(),
+        to: IDENTITY.node.get(),
+        term: 1,
+        leader_id: PEER.get(),
+        request_id,
+        ..Default::default()
+    }
+}
+
+fn matched(request_id: u64) -> PeerResult {
+    let response = AppendEntriesResponse {
+        term: Term::new(1),
+        request_id,
+        read_round: 0,
+        can_lead: true,
+        disk_full: false,
+        result: AppendResult::Matched { match_index: LogIndex::ZERO },
+    };
+    Ok((PEER, raft::Response::AppendEntries(response)))
+}
+
+async fn hear(lane: &mut mpsc::Receiver<PeerEvent>) -> PeerEvent {
+    timeout(PATIENCE, lane.recv()).await.expect("the actor receives it").expect("the service is alive")
+}
+
+async fn hear_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Sender<PeerResult>) {
+    match hear(lane).await {
+        PeerEvent::StreamOpened { reply_to, stream } => (
+            reply_to,
+            stream.responses.and_then(|responses| responses.upgrade()).expect("a stream of appends"),
+        ),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn hear_append(lane: &mut mpsc::Receiver<PeerEvent>) -> u64 {
+    match hear(lane).await {
+        PeerEvent::Append { request: PeerRequest::Append(append), .. } => append.request_id,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_notice_gets_a_response_only_if_it_does_not_match() {
+    let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
+    let notice = |id| v1::AppendEntriesRequest { is_notice: true, ..append(id) };
+    let requests = tokio_stream::iter([notice(1), notice(2), append(3)]);
+    let answers = tokio::spawn(async move { client.append_entries(requests).await.unwrap().into_inner() });
+    let (_, to_peer) = hear_opened(&mut lane).await;
+    let Ok((_, raft::Response::AppendEntries(second))) = matched(2) else { panic!() };
+    let refused = AppendEntriesResponse {
+        result: AppendResult::Conflict { conflict: lograft_types::EntryId::ORIGIN },
+        ..second
+    };
+    // The next request is read only if the one before it has given its slot back.
+    for response in [matched(1), Ok((PEER, raft::Response::AppendEntries(refused))), matched(3)] {
+        hear_append(&mut lane).await;
+        to_peer.try_send(response).unwrap();
+    }
+    let answers =
+        answers.await.unwrap().take(2).map(|answer| answer.map(|it| (it.request_id, it.success)).unwrap());
+    assert_eq!(timeout(PATIENCE, answers.collect::<Vec<_>>()).await.unwrap(), [(2, false), (3, true)]);
+}
+
+#[tokio::test]
+async fn a_response_says_whether_the_node_has_clients() {
+    for has_clients in [false, true] {
+        let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
+        let (handle, _script) = scripted_node::node(Limits::default());
+        let (mut client, _stop, _server) = serve_for(actor, handle, Limits::default()).await;
+        let answers =
+            tokio::spawn(async move { client.append_entries(tokio_stream::iter([append(1)])).await });
+        let (_, to_peer) = hear_opened(&mut lane).await;
+        to_peer.try_send(matched(hear_append(&mut lane).await)).unwrap();
+        let answer = answers.await.unwrap().unwrap().into_inner().message().await.unwrap().unwrap();
+        assert_eq!(answer.has_no_clients, !has_clients);
+    }
+}
+
+#[tokio::test]
+async fn what_was_asked_is_answered_after_the_sender_has_closed_its_side() {
+    let (mut client, mut lane) = open(Limits::default()).await;
+    let both = tokio_stream::iter([append(1), append(2)]);
+    let answers = tokio::spawn(async move { client.append_entries(both).await.unwrap().into_inner() });
+    let (reply_to, to_peer) = hear_opened(&mut lane).await;
+    assert_eq!((hear_append(&mut lane).await, hear_append(&mut lane).await), (1, 2));
+    let mut answers = answers.await.unwrap();
+    // The responses come late, as they do when they wait for the disk.
+    for request_id in [1, 2] {
+        assert!(lane.try_recv().is_err(), "the stream ended although responses are pending");
+        to_peer.try_send(matched(request_id)).unwrap();
+        let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!((answer.request_id, answer.success), (request_id, true));
+    }
+    let PeerEvent::StreamEnded { reply_to: ended, in_order } = hear(&mut lane).await else { panic!() };
+    assert_eq!((ended, in_order), (reply_to, true));
+}
+
+#[tokio::test]
+async fn both_sides_of_a_handshake_say_who_they_are_and_responses_name_the_incarnation() {
+    let (mut client, mut lane) = open(Limits::default()).await;
+    let said = Introduction {
+        name: "n2".to_owned(),
+        client_urls: vec!["http://n2:2379".to_owned()],
+        peer_urls: vec!["http://n2:2380".to_owned(), "http://n2:2381".to_owned()],
+        feature_level: 1,
+        incarnation: 12,
+        added_index: LogIndex::new(13),
+        run_id: 14,
+        has_peer_tls: true,
+    };
+    let heard = |term| DiskWatermark { incarnation: 12, term: Term::new(term), ..DiskWatermark::default() };
+    let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
+    let hello = wire::handshake_to_wire(envelope, said.clone(), heard(3));
+    let mut again = client.clone();
+    let response = tokio::spawn(async move { again.handshake(hello).await });
+    let PeerEvent::Meeting { from, introduction, heard: told, respond } = hear(&mut lane).await else {
+        panic!()
+    };
+    assert_eq!((from, introduction, told), (PEER, said, heard(3)));
+    respond.send(Ok(heard(4))).unwrap();
+    let response = response.await.unwrap().unwrap().into_inner();
+    assert_eq!(wire::heard_from_wire(response.heard), heard(4));
+    let envelope: Envelope = wire::envelope!(response);
+    assert_eq!(envelope, Envelope::between(IDENTITY, testing::INCARNATION, PEER));
+    assert_eq!(wire::introduction!(response), testing::introduction());
+
+    let one = tokio_stream::iter([append(1)]);
+    let answers = tokio::spawn(async move { client.append_entries(one).await.unwrap().into_inner() });
+    let (_, to_peer) = hear_opened(&mut lane).await;
+    assert_eq!(hear_append(&mut lane).await, 1);
+    to_peer.try_send(matched(1)).unwrap();
+    let answer = timeout(PATIENCE, answers.await.unwrap().next()).await.unwrap().unwrap().unwrap();
+    assert_eq!(answer.incarnation, testing::INCARNATION);
+}
+
+#[tokio::test]
+async fn a_peer_that_is_gone_is_news_also_while_no_slot_is_free() {
+    let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
+    let (requests, queue) = mpsc::channel(4);
+    requests.send(append(1)).await.unwrap();
+    let opening = tokio::spawn(async move {
+        let answers = client.append_entries(ReceiverStream::new(queue)).await.unwrap().into_inner();
+        (client, answers)
+    });
+    let (reply_to, _to_peer) = hear_opened(&mut lane).await;
+    assert_eq!(hear_append(&mut lane).await, 1);
+    // No response comes, so the only slot stays in use; then the peer goes away.
+    drop(opening.await.unwrap());
+    drop(requests);
+    let PeerEvent::StreamEnded { reply_to: ended, in_order } = hear(&mut lane).await else { panic!() };
+    assert_eq!((ended, in_order), (reply_to, false));
+}
+
+#[tokio::test]
+async fn a_message_that_cannot_be_read_is_refused_and_counted() {
+    let (mut client, mut lane) = open(Limits::default()).await;
+    let entry = v1::Entry { index: 1, term: 1, kind: 99, ..Default::default() };
+    let bad = v1::AppendEntriesRequest { entries: vec![entry], ..append(1) };
+    let answers = tokio::spawn(async move {
+        let mut answers = client.append_entries(tokio_stream::iter([bad])).await.unwrap().into_inner();
+        answers.next().await
+    });
+    assert!(matches!(hear(&mut lane).await, PeerEvent::StreamOpened { .. }));
+    assert!(matches!(hear(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
+    let refused = timeout(PATIENCE, answers).await.unwrap().unwrap().unwrap().unwrap_err();
+    assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
+    assert!(refused.message().contains("unknown kind 99"), "{refused}");
+}
+
+fn forward(id: u64) -> v1::ForwardRequest {
+    v1::ForwardRequest {
+        cluster_id: IDENTITY.cluster.get(),
+        from: PEER.get(),
+        to: IDENTITY.node.get(),
+        id,
+        timeout_ms: 5000,
+        request: Some(v1::forward_request::Request::ReadIndex(v1::ReadIndexRequest {})),
+        ..Default::default()
+    }
+}
+
+async fn hear_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingForward {
+    match timeout(PATIENCE, mailbox.recv()).await.expect("it is handed over").expect("the service is alive") {
+        ClientMessage::Forward(forward) => forward,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn pitfall_54_at_a_stop_the_last_answers_leave_and_then_it_is_said_that_there_are_no_more() {
+    let limits = Limits::default();
+    let (handle, mut mailbox) = scripted_node::handle(limits);
+    let (mut client, _lane, stop, server) = open_for(handle, limits).await;
+    let (requests, queue) = mpsc::channel(4);
+    requests.send(forward(1)).await.unwrap();
+    requests.send(forward(2)).await.unwrap();
+    let opening = async { client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner() };
+    let mut answers = timeout(PATIENCE, opening).await.unwrap();
+    let (first, second) = (hear_forward(&mut mailbox).await, hear_forward(&mut mailbox).await);
+    first.respond.send(Err(RequestError::Replaced), None);
+    let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap();
+    assert_eq!(answer.id, 1);
+
+    // The node has answered every request it took: the last response is on its way when the port begins to close.
+    second.respond.send(Err(RequestError::Replaced), None);
+    stop.send_replace(true);
+    let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().expect("the last answer arrives");
+    assert_eq!(answer.id, 2);
+    let end = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(wire::is_took_no_more(&end), "{end:?}");
+    // The port closes before its grace period is over.
+    timeout(PATIENCE / 2, server).await.expect("the port closes by itself").unwrap();
+    drop(requests);
+}
+
+#[tokio::test]
+async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
+    let limits = Limits::default();
+    let (handle, mut mailbox) = scripted_node::handle(limits);
+    let (mut client, _lane, _stop, _server) = open_for(handle, limits).await;
+    let (requests, queue) = mpsc::channel(4);
+    requests.send(forward(1)).await.unwrap();
+    let mut answers = client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner();
+    // The node took the request and never answers, as after a panic.
+    drop(hear_forward(&mut mailbox).await);
+    drop(requests);
+    let end = timeout(PATIENCE, answers.next()).await.unwrap();
+    assert!(end.is_none(), "{end:?}");
+}

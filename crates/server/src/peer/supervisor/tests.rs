@@ -1,0 +1,214 @@
+//! A whole actor and its links, with the test in place of the other nodes.
+
+use bytes::Bytes;
+use lograft_kv::Command;
+use lograft_node::Introduction;
+use lograft_node::limits::Limits;
+use lograft_node::{
+    AppendRequest, ClientRequest, ClientResponse, DiskWatermark, NodeConfig, PeerRequest, RequestError,
+    StartState,
+};
+use lograft_raft as raft;
+use lograft_storage::{Log, LogOptions, LogReport, LogThread};
+use lograft_types::{EntryId, LogIndex, Member, NodeId, Term};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use super::*;
+use crate::peer::testing::{self, AtPeer, IDENTITY, INCARNATION, PATIENCE, Says, next};
+use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, RequestOptions};
+
+const N2: NodeId = NodeId::new(2);
+const N3: NodeId = NodeId::new(3);
+/// A node that the configuration lacks.
+const N4: NodeId = NodeId::new(4);
+
+/// Node 1 of three. Node 2 is served by the test, and node 3 has no address.
+struct Bench {
+    handle: NodeHandle,
+    peers: PeerHandle,
+    n2: AtPeer,
+    actor: JoinHandle<ActorEnd>,
+    supervisor: JoinHandle<()>,
+    _data: tempfile::TempDir,
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        self.actor.abort();
+        self.supervisor.abort();
+    }
+}
+
+async fn peer(id: NodeId) -> AtPeer {
+    testing::peer(Says { in_handshake: id, with_votes: id }).await
+}
+
+impl Bench {
+    async fn new() -> Self {
+        let n2 = peer(N2).await;
+        let data = tempfile::tempdir().unwrap();
+        let (log, recovered) =
+            Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
+        let (reports, log_reports) = watch::channel(LogReport {
+            credit_bytes: 1 << 20,
+            segment_bytes: 1 << 20,
+            ..LogReport::default()
+        });
+        let reader = log.reader();
+        let log = LogThread::spawn(log, move |report| drop(reports.send_replace(report)));
+        let member = |id: NodeId, peer_urls| Member { id, name: format!("n{id}"), peer_urls };
+        let config = NodeConfig {
+            limits: Limits { request_timeout_ms: 60_000, ..Limits::default() },
+            // It never campaigns.
+            raft: raft::Config { election_timeout_ticks: 100_000, ..raft::Config::new(IDENTITY.node) },
+            ..NodeConfig::new(IDENTITY, INCARNATION, "n1")
+        };
+        let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+        let database = StartState::empty(&[
+            member(IDENTITY.node, Vec::new()),
+            member(N2, vec![n2.url.clone()]),
+            member(N3, Vec::new()),
+        ]);
+        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
+        let (actor, handle, peers, outlets) = Actor::new(config, disk, log_reports, Arc::default());
+        let introduction = testing::own_introduction();
+        let supervisor =
+            Supervisor::new(outlets, peers.clone(), Dialer::default(), files, reader, introduction, PATIENCE);
+        let supervisor = tokio::spawn(supervisor.run());
+        let actor = tokio::spawn(actor.run(std::future::pending()));
+        Self { handle, peers, n2, actor, supervisor, _data: data }
+    }
+
+    /// A node says where it is.
+    async fn introduce(&self, from: NodeId, at: &AtPeer) {
+        let introduction = Introduction {
+            name: format!("n{from}"),
+            peer_urls: vec![at.url.clone()],
+            ..Introduction::default()
+        };
+        self.peers.handshake(from, introduction, DiskWatermark::default()).await.unwrap();
+    }
+
+    /// A leader's heartbeat arrives.
+    async fn leads(&self, leader: NodeId, term: u64) {
+        let (responses, _answered) = mpsc::channel(4);
+        let reply_to = self.peers.stream_opened(&responses, Default::default()).await.unwrap();
+        let heartbeat = AppendRequest {
+            term: Term::new(term),
+            leader,
+            prev: EntryId::ORIGIN,
+            entries: Vec::new(),
+            commit: LogIndex::ZERO,
+            request_id: 1,
+            read_round: 0,
+        };
+        let envelope =
+            lograft_node::Envelope { from: leader, to: IDENTITY.node, ..self.peers.envelope_to(leader) };
+        self.peers.append(envelope, reply_to, PeerRequest::Append(heartbeat)).await.unwrap();
+    }
+
+    /// A client asks for a write.
+    fn ask(&self) -> JoinHandle<Result<ClientResponse, RequestError>> {
+        let handle = self.handle.clone();
+        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+        let request = ClientRequest::Write(Command::Set { key, value, if_mod_revision: None });
+        tokio::spawn(async move { handle.request(request, RequestOptions::default()).await })
+    }
+}
+
+/// The client learns that the outcome of its write is unknown.
+async fn is_lost(asked: JoinHandle<Result<ClientResponse, RequestError>>) {
+    let told = timeout(PATIENCE, asked).await.expect("in time").unwrap();
+    assert!(matches!(told, Err(RequestError::UnknownOutcome { .. })), "{told:?}");
+}
+
+#[tokio::test]
+async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_and_the_others_stay() {
+    let mut bench = Bench::new().await;
+    let (_appends, mut to_n2) = bench.n2.opened().await;
+    let (mut here, mut there) = (peer(N4).await, peer(N4).await);
+
+    // The node is linked, and gets the client's request.
+    bench.introduce(N4, &here).await;
+    bench.leads(N4, 1).await;
+    let first = bench.ask();
+    let (appends_here, mut to_here) = here.opened().await;
+    assert_eq!(next(&mut to_here).await.to, N4.get());
+
+    // The node has a new address. The request that had left gets no response, and the next one goes to the new address.
+    bench.introduce(N4, &there).await;
+    let no_more = timeout(PATIENCE, to_here.requests.message()).await.expect("the link is replaced");
+    assert!(no_more.expect("in order").is_none());
+    drop((appends_here, to_here, here.entries.take()));
+    is_lost(first).await;
+    let second = bench.ask();
+    let (_appends_there, mut to_there) = there.opened().await;
+    assert_eq!(next(&mut to_there).await.to, N4.get());
+
+    // Another node leads.
+    bench.leads(N2, 2).await;
+    is_lost(second).await;
+    timeout(PATIENCE, to_there.answers.closed()).await.expect("the link has ended");
+    let _third = bench.ask();
+    assert_eq!(next(&mut to_n2).await.to, N2.get(), "on the stream that was opened first");
+    for (at, peer) in [&bench.n2, &here, &there].into_iter().enumerate() {
+        assert_eq!(peer.handshakes.len(), 2, "{at} is linked once, with two connections");
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_says_again_where_it_is_keeps_its_link() {
+    let bench = Bench::new().await;
+    let mut n4 = peer(N4).await;
+    bench.introduce(N4, &n4).await;
+    bench.leads(N4, 1).await;
+    let (_appends, mut forwards) = n4.opened().await;
+    bench.introduce(N4, &n4).await;
+    bench.leads(N4, 2).await;
+    let _asked = bench.ask();
+    assert_eq!(next(&mut forwards).await.to, N4.get());
+    assert_eq!(n4.handshakes.len(), 2, "one for each connection");
+}
+
+/// A supervisor without links. Dropping the sender ends it.
+fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir) {
+    let data = tempfile::tempdir().unwrap();
+    let (log, _) = Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
+    let (begun, outlets) = mpsc::unbounded_channel();
+    let (peers, _lane) = PeerHandle::new(IDENTITY, INCARNATION);
+    let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
+    let supervisor = Supervisor::new(
+        outlets,
+        peers,
+        Dialer::default(),
+        files,
+        log.reader(),
+        testing::own_introduction(),
+        PATIENCE,
+    );
+    (supervisor, begun, data)
+}
+
+#[tokio::test]
+#[should_panic(expected = "the link is broken")]
+async fn pitfall_54_a_link_that_panics_takes_the_supervisor_with_it() {
+    let (mut supervisor, _begun, _data) = idle();
+    supervisor.tasks.spawn(async {});
+    supervisor.tasks.spawn(async { panic!("the link is broken") });
+    let _ = timeout(PATIENCE, supervisor.run()).await;
+}
+
+#[tokio::test]
+async fn it_ends_with_the_actor_and_the_last_link() {
+    let (mut supervisor, begun, _data) = idle();
+    let (end, ended) = tokio::sync::oneshot::channel::<()>();
+    supervisor.tasks.spawn(async { drop(ended.await) });
+    let mut supervisor = tokio::spawn(supervisor.run());
+    drop(begun);
+    tokio::task::yield_now().await;
+    assert!(!supervisor.is_finished(), "a link is left");
+    drop(end);
+    timeout(PATIENCE, &mut supervisor).await.expect("in time").expect("in order");
+}

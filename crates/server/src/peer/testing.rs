@@ -1,0 +1,284 @@
+//! Peers and a database file for tests.
+
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use lograft_kv::{Command, Store};
+use lograft_node::{DiskWatermark, Envelope, Introduction, SnapshotInfo, SnapshotOrder};
+use lograft_storage::HostOs;
+use lograft_storage::database::{DatabaseFile, DatabaseHeader};
+use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Term, level};
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tonic::transport::Server;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::wire;
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_proto::v1;
+use lograft_proto::v1::raft_server::{Raft, RaftServer};
+
+pub(super) const CLUSTER: ClusterId = crate::scripted_node::CLUSTER;
+/// The node under test.
+pub(super) const IDENTITY: Identity = Identity { cluster: CLUSTER, node: NodeId::new(1) };
+/// The incarnation of its data directory.
+pub(super) const INCARNATION: u64 = 11;
+/// After this time a test fails instead of hanging.
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// The term of the last entry of each file.
+pub(super) const FILE_TERM: Term = Term::new(2);
+
+/// What node 1 says about itself.
+pub(super) fn introduction() -> Introduction {
+    Introduction {
+        name: "n1".to_owned(),
+        client_urls: vec!["http://n1:2379".to_owned()],
+        peer_urls: vec!["http://n1:2380".to_owned()],
+        feature_level: level::CURRENT,
+        incarnation: INCARNATION,
+        added_index: LogIndex::ZERO,
+        run_id: 5,
+        has_peer_tls: true,
+    }
+}
+
+/// The same for a node that nobody has reached yet.
+pub(super) fn own_introduction() -> super::OwnIntroduction {
+    super::OwnIntroduction::new(introduction(), None)
+}
+
+/// Serves a peer. Returns its URL, and a sender that stops it when dropped.
+pub(super) async fn serve(peer: impl Raft) -> (String, oneshot::Sender<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let (stop, stopped) = oneshot::channel::<()>();
+    let server = Server::builder().add_service(RaftServer::new(peer));
+    let incoming = TcpListenerStream::new(listener);
+    tokio::spawn(server.serve_with_incoming_shutdown(incoming, async { drop(stopped.await) }));
+    (url, stop)
+}
+
+/// Writes the database file of a map with this many keys. Each takes about 1 KiB and was set by an entry of its own.
+pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, SnapshotInfo) {
+    let mut store = Store::new();
+    for number in 1..=keys {
+        let value = Bytes::from(format!("{number:01000}"));
+        let set = Command::Set { key: Bytes::from(format!("k{number}")), value, if_mod_revision: None };
+        store.apply_command(LogIndex::new(number), &set);
+    }
+    let member = |number: u64| Member {
+        id: NodeId::new(number),
+        name: format!("n{number}"),
+        peer_urls: vec![format!("http://n{number}:2380")],
+    };
+    let header = DatabaseHeader {
+        cluster: CLUSTER,
+        last: EntryId::new(FILE_TERM, LogIndex::new(keys)),
+        revision: store.revision(),
+        state_hash: store.state_hash(),
+        configuration: Membership::first(&[member(1), member(2), member(3)]),
+        keys: store.len() as u64,
+        needed_level: store.needed_level(),
+    };
+    let files = SnapshotFiles::new(dir, CLUSTER);
+    let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
+    let info = files.write(order).await.expect("the disk works");
+    (files.open_file(info.id).expect("it is there"), info)
+}
+
+/// The requests on a stream to the peer, and where the responses go.
+pub(super) struct Stream<Q, A> {
+    pub(super) requests: Streaming<Q>,
+    pub(super) answers: mpsc::Sender<Result<A, Status>>,
+    /// Identifies its connection.
+    remote: Option<std::net::SocketAddr>,
+}
+
+pub(super) type Appends = Stream<v1::AppendEntriesRequest, v1::AppendEntriesResponse>;
+pub(super) type Forwards = Stream<v1::ForwardRequest, v1::ForwardResponse>;
+
+/// What a peer at this URL says about itself.
+pub(super) fn introduction_of_peer(url: &str) -> Introduction {
+    Introduction {
+        name: "n2".to_owned(),
+        client_urls: vec!["http://n2:2379".to_owned()],
+        peer_urls: vec![url.to_owned()],
+        feature_level: 1,
+        incarnation: 12,
+        added_index: LogIndex::new(13),
+        has_peer_tls: true,
+        run_id: 6,
+    }
+}
+
+/// The peer: it hands each stream to the test.
+struct Peer {
+    /// Who it says it is, in the handshake and with its votes.
+    says: Says,
+    /// Where it is served.
+    url: Arc<OnceLock<String>>,
+    /// A permit for each stream that may open.
+    open: Arc<Semaphore>,
+    handshakes: mpsc::Sender<v1::HandshakeRequest>,
+    appends: mpsc::Sender<Appends>,
+    forwards: mpsc::Sender<Forwards>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Says {
+    pub(super) in_handshake: NodeId,
+    pub(super) with_votes: NodeId,
+}
+
+#[tonic::async_trait]
+impl Raft for Peer {
+    async fn handshake(
+        &self,
+        request: Request<v1::HandshakeRequest>,
+    ) -> Result<Response<v1::HandshakeResponse>, Status> {
+        // The channel has room for the handshakes of a test that does not read them.
+        drop(self.handshakes.try_send(request.into_inner()));
+        let from = self.says.in_handshake;
+        let envelope = Envelope { cluster: IDENTITY.cluster, from, to: IDENTITY.node, incarnation: 12 };
+        let introduction = introduction_of_peer(self.url.get().map_or("", String::as_str));
+        Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, DiskWatermark::default())))
+    }
+
+    /// It knows only itself and this node.
+    async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
+        let member = |id: NodeId, name: &str| Member {
+            id,
+            name: name.to_owned(),
+            peer_urls: vec![format!("http://{name}:2380")],
+        };
+        let members = [member(IDENTITY.node, "n1"), member(self.says.in_handshake, "n5")];
+        let membership = Membership::first(&members).encode().expect("it is sound").into();
+        let answer = v1::join_response::Answer::Joined.into();
+        Ok(Response::new(v1::JoinResponse { answer, membership, ..Default::default() }))
+    }
+
+    async fn status(
+        &self,
+        _: Request<v1::MemberStatusRequest>,
+    ) -> Result<Response<v1::MemberStatusResponse>, Status> {
+        Err(Status::unimplemented("nobody asks here"))
+    }
+
+    type AppendEntriesStream = ReceiverStream<Result<v1::AppendEntriesResponse, Status>>;
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<v1::AppendEntriesRequest>>,
+    ) -> Result<Response<Self::AppendEntriesStream>, Status> {
+        let may_open = self.open.acquire().await.map_err(|_| Status::unavailable("the peer stops"))?;
+        may_open.forget();
+        let (answers, answered) = mpsc::channel(16);
+        let stream = Stream { remote: request.remote_addr(), requests: request.into_inner(), answers };
+        self.appends.send(stream).await.map_err(|_| Status::unavailable("the test is over"))?;
+        Ok(Response::new(ReceiverStream::new(answered)))
+    }
+
+    async fn request_vote(
+        &self,
+        _: Request<v1::RequestVoteRequest>,
+    ) -> Result<Response<v1::RequestVoteResponse>, Status> {
+        Ok(Response::new(v1::RequestVoteResponse {
+            cluster_id: IDENTITY.cluster.get(),
+            from: self.says.with_votes.get(),
+            to: IDENTITY.node.get(),
+            term: 1,
+            vote_granted: true,
+            ..Default::default()
+        }))
+    }
+
+    async fn timeout_now(
+        &self,
+        _: Request<v1::TimeoutNowRequest>,
+    ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
+        Err(Status::unimplemented("nobody hands over"))
+    }
+
+    async fn pulse(
+        &self,
+        _: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Response<v1::PulseResponse>, Status> {
+        Err(Status::unimplemented("this peer takes no pulses"))
+    }
+
+    type ForwardStream = ReceiverStream<Result<v1::ForwardResponse, Status>>;
+
+    async fn forward(
+        &self,
+        request: Request<Streaming<v1::ForwardRequest>>,
+    ) -> Result<Response<Self::ForwardStream>, Status> {
+        self.open.acquire().await.map_err(|_| Status::unavailable("the peer stops"))?.forget();
+        let (answers, answered) = mpsc::channel(16);
+        let stream = Stream { remote: request.remote_addr(), requests: request.into_inner(), answers };
+        self.forwards.send(stream).await.map_err(|_| Status::unavailable("the test is over"))?;
+        Ok(Response::new(ReceiverStream::new(answered)))
+    }
+
+    type InstallSnapshotStream = ReceiverStream<Result<v1::InstallSnapshotResponse, Status>>;
+
+    async fn install_snapshot(
+        &self,
+        _: Request<Streaming<v1::InstallSnapshotRequest>>,
+    ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
+        Err(Status::unimplemented("a link sends no database files"))
+    }
+}
+
+/// A peer that is served, and what arrives there.
+pub(super) struct AtPeer {
+    pub(super) url: String,
+    /// A permit for each stream that may open.
+    pub(super) open: Arc<Semaphore>,
+    pub(super) handshakes: mpsc::Receiver<v1::HandshakeRequest>,
+    pub(super) appends: mpsc::Receiver<Appends>,
+    pub(super) forwards: mpsc::Receiver<Forwards>,
+    /// The latest link's stream of entries.
+    pub(super) entries: Option<Appends>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl AtPeer {
+    /// A link opens its streams. Returns those for heartbeats and forwarded requests, and keeps the one for entries.
+    pub(super) async fn opened(&mut self) -> (Appends, Forwards) {
+        self.open.add_permits(3);
+        let forwards = timeout(PATIENCE, self.forwards.recv()).await.expect("in time").expect("forwards");
+        let mut heartbeats = None;
+        for _ in 0..2 {
+            let appends = timeout(PATIENCE, self.appends.recv()).await.expect("in time").expect("appends");
+            let kind = if appends.remote == forwards.remote { &mut self.entries } else { &mut heartbeats };
+            *kind = Some(appends);
+        }
+        (heartbeats.expect("heartbeats have a connection of their own"), forwards)
+    }
+}
+
+/// Serves a peer that hands each stream to the test.
+pub(super) async fn peer(says: Says) -> AtPeer {
+    let (open, own_url) = (Arc::new(Semaphore::new(0)), Arc::new(OnceLock::new()));
+    let (to_handshakes, handshakes) = mpsc::channel(4);
+    let ((to_appends, appends), (to_forwards, forwards)) = (mpsc::channel(4), mpsc::channel(4));
+    let peer = Peer {
+        says,
+        url: Arc::clone(&own_url),
+        open: Arc::clone(&open),
+        handshakes: to_handshakes,
+        appends: to_appends,
+        forwards: to_forwards,
+    };
+    let (url, stop) = serve(peer).await;
+    let url = own_url.get_or_init(|| url).clone();
+    AtPeer { url, open, handshakes, appends, forwards, entries: None, _stop: stop }
+}
+
+pub(super) async fn next<Q, A>(stream: &mut Stream<Q, A>) -> Q {
+    timeout(PATIENCE, stream.requests.message()).await.expect("in time").expect("whole").expect("more")
+}

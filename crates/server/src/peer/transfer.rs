@@ -1,0 +1,348 @@
+//! The courier of one peer: a task that sends it database files when the node asks for it.
+//!
+//! Each transfer has a connection of its own, so that heartbeats never wait for it. The first message announces the
+//! file. The peer responds with the offset to begin at: 0, or where an earlier transfer of the same file broke off,
+//! even one from another node. A few chunks are on their way at a time. When all have arrived, the peer checks the
+//! whole file, installs it, and responds once that is durable. It repeats its last acknowledgement meanwhile.
+//!
+//! The courier gives up a transfer that cannot go on, and reports it. The node asks again while the peer needs a file.
+//!
+//! # Invariants
+//! - The node hears of each transfer exactly once: it gets the peer's last response, or learns that the transfer
+//!   failed. The only exception is a transfer that another one replaces: the new one is of a later term, and the node
+//!   has forgotten the old one. A transfer that still runs when the link to the peer is no longer needed counts as
+//!   failed.
+//! - A failure is reported after a pause, which doubles up to a bound: a peer that always refuses costs almost nothing.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use lograft_node::{Envelope, Refusal, SnapshotInfo, Transfer};
+use lograft_raft::{InstallSnapshotResponse, Response};
+use lograft_storage::HostOs;
+use lograft_storage::database::{DatabaseError, DatabaseFile, SnapshotId};
+use lograft_types::{Member, NodeId};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status, Streaming};
+use tracing::{debug, info, warn};
+
+use super::dialer::Dialer;
+use super::link;
+use super::wire::{self, InstallAnswer};
+use lograft_actor::snapshot_files::{Pace, SnapshotFiles};
+use lograft_actor::tasks::blocking;
+use lograft_actor::{ActorGone, PeerHandle};
+use lograft_net::wording;
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
+
+/// The size of a chunk.
+///
+/// 256 KiB: the overhead is negligible, and a slow network still acknowledges several in a second.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// How many bytes may be sent before they are acknowledged.
+///
+/// 2 MiB: a gigabit link with a round trip of 16 ms stays busy, and so do the disks at both ends. The
+/// stream's window at the peer is as large.
+const WINDOW_BYTES: u64 = 2 << 20;
+
+/// A transfer without an acknowledgement for this long is given up.
+///
+/// 20 s: a worn-out disk may take seconds for a flush, and a slow network takes 2 MiB in this time at 100 KiB/s.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// The first and the longest pause before a failure is reported.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(3200));
+
+/// How often a running transfer logs its progress.
+const NEWS: Duration = Duration::from_secs(5);
+
+/// Sends database files to one peer. See the [module](self).
+#[derive(Debug)]
+pub struct Courier {
+    /// The peer.
+    pub peer: Member,
+    /// Where to look for it now.
+    pub urls: watch::Receiver<Vec<String>>,
+    /// Connects to it.
+    pub dialer: Dialer,
+    /// Where the end of each transfer is reported.
+    pub actor: PeerHandle,
+    /// The files of this node.
+    pub files: SnapshotFiles,
+    /// The transfer that is wanted now.
+    pub transfers: watch::Receiver<Option<Transfer>>,
+}
+
+/// Why a transfer did not reach its end.
+#[derive(Debug, thiserror::Error)]
+enum TransferError {
+    #[error("the file cannot be read: {0}")]
+    File(#[from] DatabaseError),
+    #[error("no connection: {}", wording::innermost(.0))]
+    Connect(#[from] tonic::transport::Error),
+    #[error("it runs a version that takes no database files: upgrade it, or it will not catch up")]
+    OldVersion,
+    #[error("{}", wording::of_status(.0))]
+    Status(Status),
+    #[error("the peer ended the stream")]
+    Ended,
+    #[error("nothing was acknowledged for {} s", PATIENCE.as_secs())]
+    Stalled,
+    #[error("node {node} is at its address: check the addresses of --initial-cluster")]
+    OtherNode { node: NodeId },
+    #[error("its response makes no sense: {0}")]
+    Response(#[from] Refusal),
+    #[error("it has {next_offset} bytes of the file, but only {sent} were sent")]
+    Unsent { next_offset: u64, sent: u64 },
+    #[error(transparent)]
+    ActorGone(#[from] ActorGone),
+}
+
+impl From<Status> for TransferError {
+    fn from(status: Status) -> Self {
+        if status.code() == Code::Unimplemented { Self::OldVersion } else { Self::Status(status) }
+    }
+}
+
+impl TransferError {
+    /// Whether the file may be damaged: it cannot be read, or the peer says that it received something else than a whole
+    /// file.
+    fn is_about_the_file(&self) -> bool {
+        match self {
+            Self::File(_) => true,
+            Self::Status(status) => status.code() == Code::DataLoss,
+            Self::Connect(_)
+            | Self::OldVersion
+            | Self::Ended
+            | Self::Stalled
+            | Self::OtherNode { .. }
+            | Self::Response(_)
+            | Self::Unsent { .. }
+            | Self::ActorGone(_) => false,
+        }
+    }
+}
+
+/// The progress of a transfer, as offsets in the file.
+#[derive(Clone, Copy, Debug)]
+struct TransferProgress {
+    /// Where the peer let this transfer begin; `None` before its first response.
+    begun: Option<u64>,
+    next_offset: u64,
+}
+
+impl Courier {
+    /// Carries out transfers until `transfers` is closed, the actor has ended or the task is aborted.
+    pub async fn run(self) {
+        let mut transfers = self.transfers.clone();
+        let mut failures = Failures::default();
+        while transfers.changed().await.is_ok() {
+            loop {
+                let Some(transfer) = *transfers.borrow_and_update() else { break };
+                tokio::select! {
+                    // A transfer that has ended is reported even if the next one is already waiting.
+                    biased;
+                    told = self.carry(transfer, &mut failures) => match told {
+                        Ok(()) => break,
+                        Err(ActorGone) => return,
+                    },
+                    changed = transfers.changed() => {
+                        if changed.is_err() {
+                            debug!(peer = %self.peer.name, "the transfer that runs is given up: the peer needs no link any more");
+                            // An actor that has ended waits for no transfer.
+                            let _ = self.actor.transfer_failed(transfer.to, transfer.term).await;
+                            return;
+                        }
+                        debug!(peer = %self.peer.name, "another transfer takes the place of the one that runs");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Carries out one transfer, and reports its end.
+    async fn carry(&self, transfer: Transfer, failures: &mut Failures) -> Result<(), ActorGone> {
+        match self.send(transfer, failures.count).await {
+            Ok((envelope, response)) => {
+                *failures = Failures::default();
+                self.actor.response(envelope, Response::InstallSnapshot(response)).await
+            }
+            Err(TransferError::ActorGone(gone)) => Err(gone),
+            Err(failed) => {
+                // The first failure is news; repeated ones are noise.
+                if failures.count == 0 {
+                    warn!(peer = %self.peer.name, index = transfer.id.index.get(), %failed, "cannot send a database file to the peer; trying again");
+                } else {
+                    debug!(peer = %self.peer.name, %failed, "cannot send a database file to the peer");
+                }
+                if failed.is_about_the_file() {
+                    self.check_file(transfer.id).await?;
+                }
+                sleep(failures.next_pause()).await;
+                self.actor.transfer_failed(transfer.to, transfer.term).await
+            }
+        }
+    }
+
+    /// Tells the node if the file that could not be transferred is damaged here. Otherwise the peer's disk or the network
+    /// is to blame, and the same file is sent again.
+    async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
+        let files = self.files.clone();
+        match blocking(move || files.damage(id)).await {
+            Some(error) => self.actor.file_damaged(id, &error).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn send(
+        &self,
+        transfer: Transfer,
+        attempt: usize,
+    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
+        let files = self.files.clone();
+        let file = blocking(move || files.open_file(transfer.id)).await?;
+        let info = SnapshotInfo::from(&file);
+        let url = link::url(&self.urls.borrow(), attempt);
+        let mut client =
+            RaftClient::new(self.dialer.connect(&self.peer.name, &url, |endpoint| endpoint).await?);
+        let envelope = self.actor.envelope_to(self.peer.id);
+        let announcement = wire::install_to_wire(envelope, transfer.term, &info);
+
+        let (requests, queue) = mpsc::channel(1);
+        // There is room for it.
+        let _ = requests.try_send(announcement.clone());
+        let opening = client.install_snapshot(ReceiverStream::new(queue));
+        let answers = timeout(PATIENCE, opening).await.map_err(|_| TransferError::Stalled)??.into_inner();
+
+        let progress = watch::Sender::new(TransferProgress { begun: None, next_offset: 0 });
+        let sent = watch::Sender::new(0);
+        let begun = Instant::now();
+        let (mut acknowledged, pace) = (progress.subscribe(), Pace::new(transfer.bytes_per_second));
+        let last = tokio::select! {
+            last = self.listen(transfer, info, answers, &progress, &sent) => last?,
+            failed = push(file, announcement, pace, &requests, &mut acknowledged, &sent) => return Err(failed),
+        };
+        let TransferProgress { begun: offset, .. } = *progress.borrow();
+        info!(
+            peer = %self.peer.name,
+            index = info.last.index.get(),
+            bytes = info.size_bytes - offset.unwrap_or(info.size_bytes),
+            seconds = %format_args!("{:.1}", begun.elapsed().as_secs_f64()),
+            installed = last.1.installed,
+            "the transfer of a database file to the peer has ended"
+        );
+        Ok(last)
+    }
+
+    /// Reads the peer's responses up to the last one.
+    async fn listen(
+        &self,
+        transfer: Transfer,
+        file: SnapshotInfo,
+        mut answers: Streaming<v1::InstallSnapshotResponse>,
+        progress: &watch::Sender<TransferProgress>,
+        sent: &watch::Sender<u64>,
+    ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
+        let mut told = Instant::now();
+        let mut deadline = Instant::now() + PATIENCE;
+        loop {
+            let answer = tokio::time::timeout_at(deadline, answers.message()).await;
+            let answer = answer.map_err(|_| TransferError::Stalled)??.ok_or(TransferError::Ended)?;
+            let (envelope, answer) = wire::install_response_from_wire(&answer, transfer.term)?;
+            if envelope.from != self.peer.id || envelope.check(self.actor.identity()).is_err() {
+                self.actor.refused().await?;
+                return Err(TransferError::OtherNode { node: envelope.from });
+            }
+            let next_offset = match answer {
+                InstallAnswer::Last(response) => return Ok((envelope, response)),
+                InstallAnswer::Received(next_offset) => next_offset,
+            };
+            let TransferProgress { begun, next_offset: before } = *progress.borrow();
+            let most = if begun.is_none() { file.size_bytes } else { *sent.borrow() };
+            if next_offset > most {
+                return Err(TransferError::Unsent { next_offset, sent: most });
+            }
+            if begun.is_none() {
+                info!(
+                    peer = %self.peer.name,
+                    index = file.last.index.get(),
+                    bytes = file.size_bytes,
+                    offset = next_offset,
+                    "sending a database file to the peer"
+                );
+                sent.send_replace(next_offset);
+            }
+            // A peer that has the whole file repeats this while it checks and installs it.
+            if begun.is_none() || next_offset > before || next_offset == file.size_bytes {
+                deadline = Instant::now() + PATIENCE;
+                progress.send_replace(TransferProgress { begun: begun.or(Some(next_offset)), next_offset });
+            }
+            if told.elapsed() >= NEWS {
+                told = Instant::now();
+                info!(peer = %self.peer.name, next_offset, bytes = file.size_bytes, "the peer is receiving a database file");
+            }
+        }
+    }
+}
+
+/// Sends the chunks of a file, beginning at the offset that the peer gave. Returns only if it cannot go on.
+async fn push(
+    file: DatabaseFile<HostOs>,
+    announcement: v1::InstallSnapshotRequest,
+    mut pace: Pace,
+    requests: &mpsc::Sender<v1::InstallSnapshotRequest>,
+    acknowledged: &mut watch::Receiver<TransferProgress>,
+    sent: &watch::Sender<u64>,
+) -> TransferError {
+    loop {
+        let offset = {
+            let has_room = |now: &TransferProgress| {
+                let offset = *sent.borrow();
+                now.begun.is_some() && offset < now.next_offset.saturating_add(WINDOW_BYTES)
+            };
+            // The sender lives as long as this does.
+            let _ = acknowledged.wait_for(has_room).await;
+            *sent.borrow()
+        };
+        if offset == announcement.size_bytes {
+            return std::future::pending().await;
+        }
+        let reader = file.clone();
+        let data = match blocking(move || reader.read_bytes(offset, CHUNK_BYTES)).await {
+            Ok(data) => data,
+            Err(error) => return error.into(),
+        };
+        let bytes = data.len() as u64;
+        let crc32c = crc32c::crc32c(&data);
+        let chunk =
+            v1::InstallSnapshotRequest { offset, data: Bytes::from(data), crc32c, ..announcement.clone() };
+        // Before the chunk is sent, because its acknowledgement may arrive before this task goes on.
+        sent.send_replace(offset + bytes);
+        if requests.send(chunk).await.is_err() {
+            // The responses tell why.
+            return std::future::pending().await;
+        }
+        sleep(pace.pause_after(bytes)).await;
+    }
+}
+
+/// Failures in a row.
+#[derive(Debug, Default)]
+struct Failures {
+    count: usize,
+}
+
+impl Failures {
+    fn next_pause(&mut self) -> Duration {
+        let doublings = u32::try_from(self.count).unwrap_or(u32::MAX).min(16);
+        self.count += 1;
+        (BACKOFF.0 * 2_u32.pow(doublings)).min(BACKOFF.1)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,468 @@
+//! The courier over a real connection, with the test in place of the peer and of the actor.
+
+use std::sync::Arc;
+
+use lograft_node::limits::Limits;
+use lograft_node::{Event, PeerMessage};
+use lograft_raft::AppendEntries;
+use lograft_storage::database::database_path;
+use lograft_storage::{Log, LogOptions};
+use lograft_types::{EntryId, Identity, LogIndex, Term};
+use tokio::sync::oneshot;
+use tonic::{Request, Response as Answer};
+
+use super::*;
+use crate::peer::Link;
+use crate::peer::testing::{self, CLUSTER};
+use lograft_actor::{Outbox, PeerEvent};
+use lograft_proto::v1::raft_server::Raft;
+
+const IDENTITY: Identity = Identity { cluster: CLUSTER, node: NodeId::new(1) };
+const PEER: NodeId = NodeId::new(2);
+const WAIT: Duration = Duration::from_secs(20);
+
+type Answers<T> = ReceiverStream<Result<T, Status>>;
+
+/// A transfer at the peer.
+struct Incoming {
+    requests: Streaming<v1::InstallSnapshotRequest>,
+    answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
+}
+
+/// The peer: it hands each transfer and each append to the test.
+struct Peer {
+    transfers: mpsc::Sender<Incoming>,
+    appends: mpsc::Sender<v1::AppendEntriesRequest>,
+    is_old: bool,
+}
+
+#[tonic::async_trait]
+impl Raft for Peer {
+    async fn handshake(
+        &self,
+        _: Request<v1::HandshakeRequest>,
+    ) -> Result<Answer<v1::HandshakeResponse>, Status> {
+        Ok(Answer::new(v1::HandshakeResponse {
+            cluster_id: CLUSTER.get(),
+            from: PEER.get(),
+            to: IDENTITY.node.get(),
+            ..Default::default()
+        }))
+    }
+
+    async fn join(&self, _: Request<v1::JoinRequest>) -> Result<Answer<v1::JoinResponse>, Status> {
+        Err(Status::unimplemented("no new node asks here"))
+    }
+
+    async fn status(
+        &self,
+        _: Request<v1::MemberStatusRequest>,
+    ) -> Result<Answer<v1::MemberStatusResponse>, Status> {
+        Err(Status::unimplemented("nobody asks here"))
+    }
+
+    type AppendEntriesStream = Answers<v1::AppendEntriesResponse>;
+
+    async fn append_entries(
+        &self,
+        request: Request<Streaming<v1::AppendEntriesRequest>>,
+    ) -> Result<Answer<Self::AppendEntriesStream>, Status> {
+        let (answers, answered) = mpsc::channel(1);
+        let (appends, mut requests) = (self.appends.clone(), request.into_inner());
+        tokio::spawn(async move {
+            while let Ok(Some(append)) = requests.message().await {
+                let _ = appends.send(append).await;
+            }
+            drop(answers);
+        });
+        Ok(Answer::new(ReceiverStream::new(answered)))
+    }
+
+    async fn request_vote(
+        &self,
+        _: Request<v1::RequestVoteRequest>,
+    ) -> Result<Answer<v1::RequestVoteResponse>, Status> {
+        Err(Status::unimplemented("nobody campaigns"))
+    }
+
+    async fn timeout_now(
+        &self,
+        _: Request<v1::TimeoutNowRequest>,
+    ) -> Result<Answer<v1::TimeoutNowResponse>, Status> {
+        Err(Status::unimplemented("nobody hands over"))
+    }
+
+    async fn pulse(
+        &self,
+        _: Request<Streaming<v1::PulseRequest>>,
+    ) -> Result<Answer<v1::PulseResponse>, Status> {
+        Err(Status::unimplemented("this peer takes no pulses"))
+    }
+
+    type ForwardStream = Answers<v1::ForwardResponse>;
+
+    async fn forward(
+        &self,
+        _: Request<Streaming<v1::ForwardRequest>>,
+    ) -> Result<Answer<Self::ForwardStream>, Status> {
+        // It stays open and silent for as long as the test.
+        let (answers, answered) = mpsc::channel(1);
+        tokio::spawn(async move { answers.closed().await });
+        Ok(Answer::new(ReceiverStream::new(answered)))
+    }
+
+    type InstallSnapshotStream = Answers<v1::InstallSnapshotResponse>;
+
+    async fn install_snapshot(
+        &self,
+        request: Request<Streaming<v1::InstallSnapshotRequest>>,
+    ) -> Result<Answer<Self::InstallSnapshotStream>, Status> {
+        if self.is_old {
+            return Err(Status::unimplemented(""));
+        }
+        let (answers, answered) = mpsc::channel(64);
+        let incoming = Incoming { requests: request.into_inner(), answers };
+        self.transfers.send(incoming).await.map_err(|_| Status::unavailable("the test is over"))?;
+        Ok(Answer::new(ReceiverStream::new(answered)))
+    }
+}
+
+/// A courier with a file, and what comes out at both ends.
+struct Bench {
+    wanted: watch::Sender<Option<Transfer>>,
+    lane: mpsc::Receiver<PeerEvent>,
+    actor: PeerHandle,
+    peer: Member,
+    transfers: mpsc::Receiver<Incoming>,
+    appends: mpsc::Receiver<v1::AppendEntriesRequest>,
+    info: SnapshotInfo,
+    bytes: Vec<u8>,
+    data: tempfile::TempDir,
+    courier: tokio::task::JoinHandle<()>,
+    stop: Option<oneshot::Sender<()>>,
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        self.courier.abort();
+    }
+}
+
+impl Bench {
+    async fn new() -> Self {
+        Self::with(false).await
+    }
+
+    async fn with(is_old: bool) -> Self {
+        let ((to_transfers, transfers), (to_appends, appends)) = (mpsc::channel(4), mpsc::channel(64));
+        let peer = Peer { transfers: to_transfers, appends: to_appends, is_old };
+        let (url, stop) = testing::serve(peer).await;
+
+        let data = tempfile::tempdir().unwrap();
+        let (file, info) = testing::write(data.path(), 4000).await;
+        let bytes = file.read_bytes(0, usize::MAX).unwrap();
+        let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
+        let (wanted, transfers_wanted) = watch::channel(None);
+        let peer = Member { id: PEER, name: "n2".to_owned(), peer_urls: vec![url] };
+        let courier = Courier {
+            peer: peer.clone(),
+            urls: watch::channel(peer.peer_urls.clone()).1,
+            dialer: Dialer::default(),
+            actor: actor.clone(),
+            files: SnapshotFiles::new(data.path(), CLUSTER),
+            transfers: transfers_wanted,
+        };
+        let courier = tokio::spawn(courier.run());
+        let stop = Some(stop);
+        Self { wanted, lane, actor, peer, transfers, appends, info, bytes, data, courier, stop }
+    }
+
+    fn want(&self, term: u64) {
+        let id = self.info.id;
+        let bytes_per_second = 1 << 30;
+        let transfer = Transfer { to: PEER, term: Term::new(term), id, bytes_per_second };
+        self.wanted.send_replace(Some(transfer));
+    }
+
+    /// A transfer begins.
+    async fn begins(&mut self, term: u64) -> Incoming {
+        let incoming = timeout(WAIT, self.transfers.recv()).await.expect("it begins").expect("a peer");
+        let mut incoming = incoming;
+        let first = incoming.next().await;
+        assert_eq!((first.term, first.leader_id, first.from), (term, 1, 1));
+        assert_eq!((first.cluster_id, first.to), (CLUSTER.get(), PEER.get()));
+        assert_eq!((first.snapshot_index, first.size_bytes), (4000, self.info.size_bytes));
+        assert_eq!((first.snapshot_id, first.offset), (self.info.id.crc32c.into(), 0));
+        assert!(first.data.is_empty(), "it announces the file");
+        incoming
+    }
+
+    async fn told(&mut self) -> Event {
+        match timeout(WAIT, self.lane.recv()).await.expect("the node is told").expect("it lives") {
+            PeerEvent::Event(event) => event,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// The node is told that the transfer of this term has failed.
+    async fn fails(&mut self, term: u64) {
+        let told = self.told().await;
+        let is_failed = matches!(&told, Event::TransferFailed { to: PEER, term: of } if of.get() == term);
+        assert!(is_failed, "{told:?}");
+    }
+
+    /// The node is told that its file is damaged.
+    async fn finds_damage(&mut self, wrong: &str) {
+        let told = self.told().await;
+        let Event::FileDamaged { id, reason } = told else { panic!("{told:?}") };
+        assert_eq!(id, self.info.id);
+        assert!(reason.contains(wrong) && reason.contains("0000000000000fa0.db"), "{reason}");
+    }
+
+    fn says(&self, term: u64, next_offset: u64) -> v1::InstallSnapshotResponse {
+        let envelope = Envelope { cluster: CLUSTER, from: PEER, to: IDENTITY.node, incarnation: 0 };
+        wire::received_to_wire(envelope, Term::new(term), next_offset)
+    }
+
+    /// Takes the rest of the file, and ends the transfer.
+    async fn arrives(&mut self, mut incoming: Incoming, term: u64, from: u64) {
+        incoming.answer(self.says(term, from)).await;
+        let mut offset = from;
+        while offset < self.info.size_bytes {
+            let chunk = incoming.next().await;
+            assert_eq!((chunk.offset, chunk.crc32c), (offset, crc32c::crc32c(&chunk.data)));
+            let place = usize::try_from(offset).unwrap();
+            assert_eq!(chunk.data, self.bytes[place..place + chunk.data.len()]);
+            offset += chunk.data.len() as u64;
+            incoming.answer(self.says(term, offset)).await;
+        }
+        // While it checks the file.
+        incoming.answer(self.says(term, offset)).await;
+        let last =
+            v1::InstallSnapshotResponse { installed: true, commit_index: 4000, ..self.says(term, offset) };
+        incoming.answer(last).await;
+        let Event::PeerResponse { envelope, response: Response::InstallSnapshot(response) } =
+            self.told().await
+        else {
+            panic!("the peer's response")
+        };
+        assert_eq!(envelope.from, PEER);
+        assert_eq!((response.commit, response.installed), (LogIndex::new(4000), true));
+    }
+}
+
+impl Incoming {
+    async fn next(&mut self) -> v1::InstallSnapshotRequest {
+        timeout(WAIT, self.requests.message()).await.expect("in time").expect("whole").expect("more")
+    }
+
+    async fn answer(&self, answer: v1::InstallSnapshotResponse) {
+        self.answers.send(Ok(answer)).await.unwrap();
+    }
+
+    /// The sender has gone. What it had sent before may still have to be taken: until then, nothing else arrives.
+    async fn ends(&mut self) {
+        let gone = async { while let Ok(Some(_)) = self.requests.message().await {} };
+        timeout(WAIT, gone).await.expect("the courier gives it up");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_goes_on_where_the_peer_says_within_a_window() {
+    let mut bench = Bench::new().await;
+    bench.want(3);
+    let incoming = bench.begins(3).await;
+    bench.arrives(incoming, 3, 0).await;
+
+    bench.want(4);
+    let mut incoming = bench.begins(4).await;
+    let from = 1000;
+    incoming.answer(bench.says(4, from)).await;
+    let mut offset = from;
+    while offset < from + WINDOW_BYTES {
+        let chunk = incoming.next().await;
+        assert_eq!(chunk.offset, offset);
+        offset += chunk.data.len() as u64;
+    }
+    // Real time must pass here.
+    let more = timeout(Duration::from_millis(50), incoming.requests.message()).await;
+    assert!(more.is_err(), "the window is full");
+    incoming.answer(bench.says(4, from + 1)).await;
+    assert_eq!(incoming.next().await.offset, offset);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_works() {
+    let mut bench = Bench::new().await;
+    let ended = |incoming: Incoming| async move { drop(incoming) };
+    bench.want(3);
+    ended(bench.begins(3).await).await;
+    bench.fails(3).await;
+
+    bench.want(3);
+    let incoming = bench.begins(3).await;
+    incoming.answers.send(Err(Status::resource_exhausted("no space"))).await.unwrap();
+    bench.fails(3).await;
+
+    let unfit = [
+        // An offset past the end of the file, an old term, and two numbers that the node would refuse.
+        bench.says(3, bench.info.size_bytes + 1),
+        bench.says(2, 0),
+        bench.says(u64::MAX, 0),
+        v1::InstallSnapshotResponse { installed: true, commit_index: u64::MAX, ..bench.says(3, 0) },
+    ];
+    for answer in unfit {
+        bench.want(3);
+        let mut incoming = bench.begins(3).await;
+        incoming.answer(answer).await;
+        incoming.ends().await;
+        bench.fails(3).await;
+    }
+    for answer in [
+        v1::InstallSnapshotResponse { from: 9, ..bench.says(3, 0) },
+        v1::InstallSnapshotResponse { installed: true, cluster_id: 9, ..bench.says(3, 0) },
+    ] {
+        bench.want(3);
+        let mut incoming = bench.begins(3).await;
+        incoming.answer(answer).await;
+        incoming.ends().await;
+        let told = bench.told().await;
+        assert!(matches!(told, Event::Refused), "{told:?}");
+        bench.fails(3).await;
+    }
+    bench.want(3);
+    let incoming = bench.begins(3).await;
+    bench.arrives(incoming, 3, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transfer_without_a_file_without_a_peer_or_to_an_old_version_fails() {
+    let mut bench = Bench::with(true).await;
+    bench.want(3);
+    bench.fails(3).await;
+    // The peer is gone.
+    drop(bench.stop.take());
+    bench.want(3);
+    bench.fails(3).await;
+    // The file is gone.
+    std::fs::remove_file(database_path(bench.data.path(), bench.info.last.index)).unwrap();
+    bench.want(4);
+    bench.finds_damage("cannot open").await;
+    bench.fails(4).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn when_a_peer_finds_a_file_damaged_the_node_hears_it_only_if_its_own_file_is() {
+    let mut bench = Bench::new().await;
+    let refuse = Status::data_loss("the checksum of block 1 is wrong");
+    bench.want(3);
+    bench.begins(3).await.answers.send(Err(refuse.clone())).await.unwrap();
+    // The peer's disk is to blame.
+    bench.fails(3).await;
+
+    let path = database_path(bench.data.path(), bench.info.last.index);
+    let mut bytes = bench.bytes.clone();
+    // The frame and the first block are read when the file is opened, the middle only when it is verified.
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(&path, &bytes).unwrap();
+    bench.want(4);
+    bench.begins(4).await.answers.send(Err(refuse)).await.unwrap();
+    bench.finds_damage("the checksum of block 2 is wrong").await;
+    bench.fails(4).await;
+
+    for (at, wrong) in [(20, "is damaged"), (bytes.len() - 20, "is damaged")] {
+        let mut bytes = bench.bytes.clone();
+        bytes[at] ^= 1;
+        std::fs::write(&path, &bytes).unwrap();
+        bench.want(5);
+        bench.finds_damage(wrong).await;
+        bench.fails(5).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pitfall_41_46_a_transfer_of_a_later_term_takes_the_place_of_the_one_that_runs() {
+    let mut bench = Bench::new().await;
+    bench.want(3);
+    let mut old = bench.begins(3).await;
+    old.answer(bench.says(3, 0)).await;
+    old.next().await;
+    bench.want(5);
+    let incoming = bench.begins(5).await;
+    old.ends().await;
+    // The node hears only of the new one.
+    bench.arrives(incoming, 5, 100_000).await;
+}
+
+#[tokio::test]
+async fn a_transfer_to_a_peer_that_needs_no_link_any_more_has_failed_and_the_courier_ends() {
+    for has_begun in [true, false] {
+        let mut bench = Bench::new().await;
+        bench.want(3);
+        let incoming = if has_begun { Some(bench.begins(3).await) } else { None };
+        drop(std::mem::replace(&mut bench.wanted, watch::channel(None).0));
+        bench.fails(3).await;
+        timeout(WAIT, &mut bench.courier).await.expect("it ends").expect("in order");
+        assert!(bench.lane.is_empty(), "it is told once");
+        if let Some(mut incoming) = incoming {
+            incoming.ends().await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
+    let mut bench = Bench::new().await;
+    let outbox = Arc::new(Outbox::new(&Limits::default()));
+    let (log, _) =
+        Log::open(HostOs, bench.data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
+    let link = Link {
+        peer: bench.peer.clone(),
+        urls: watch::channel(bench.peer.peer_urls.clone()).1,
+        dialer: Dialer::default(),
+        actor: bench.actor.clone(),
+        outbox: Arc::clone(&outbox),
+        reader: log.reader(),
+        introduction: testing::own_introduction(),
+        silence: WAIT,
+        round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
+    };
+    let link = tokio::spawn(link.run());
+    bench.want(3);
+    let incoming = bench.begins(3).await;
+    // From here on, the peer reads nothing of the transfer, and says that more may come.
+    incoming.answer(bench.says(3, 0)).await;
+    let heartbeat = |request_id| {
+        PeerMessage::Heartbeat(AppendEntries {
+            term: Term::new(3),
+            prev: EntryId::ORIGIN,
+            entries: Vec::new(),
+            configurations: Vec::new(),
+            commit: LogIndex::ZERO,
+            request_id,
+            read_round: 0,
+            is_notice: false,
+            trails_entries: false,
+            clipped: false,
+        })
+    };
+    // A link that is not up yet drops heartbeats; a leader sends the next one at its next tick.
+    let mut ticks = tokio::time::interval(Duration::from_millis(10));
+    let first = async {
+        loop {
+            tokio::select! {
+                arrived = bench.appends.recv() => break arrived,
+                _ = ticks.tick() => outbox.push(heartbeat(0)),
+            }
+        }
+    };
+    timeout(WAIT, first).await.expect("the link comes up").expect("a peer");
+    for request_id in 1..=20 {
+        outbox.push(heartbeat(request_id));
+        let passes = async { while bench.appends.recv().await.expect("a peer").request_id != request_id {} };
+        timeout(WAIT, passes).await.expect("it passes");
+    }
+    link.abort();
+    drop(incoming);
+}

@@ -1,0 +1,261 @@
+//! Requests that go to the leader for a client of another node, and their responses.
+
+use lograft_kv::Outcome;
+use lograft_node::{
+    Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseTime, RequestError,
+};
+use lograft_types::{EntryId, LogIndex, Membership, NodeId, Revision, Term, level};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
+
+use super::{entry_id, old_outcome};
+use lograft_proto::{NOT_APPLIED, OUTCOME, v1};
+
+/// In the metadata of a stream of forwarded requests: the feature level of its sender.
+const FEATURE_LEVEL: &str = "lograft-feature-level";
+
+/// The call that opens a stream of forwarded requests, from a node of this feature level.
+pub(in crate::peer) fn forward_stream<T>(requests: T, feature_level: u32) -> Request<T> {
+    let mut call = Request::new(requests);
+    call.metadata_mut().insert(FEATURE_LEVEL, feature_level.into());
+    call
+}
+
+/// The feature level of the node that opens a stream of forwarded requests; 0 if it does not say.
+pub(in crate::peer) fn level_of<T>(call: &Request<T>) -> u32 {
+    let said = call.metadata().get(FEATURE_LEVEL);
+    said.and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
+
+pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> v1::ForwardRequest {
+    use v1::forward_request::Request;
+    let Forward { id, request, timeout_ms, traceparent, tenant, to: _, client: _ } = forward;
+    let request = match request {
+        ForwardRequest::Write(command) => Request::Command(command),
+        ForwardRequest::ReadIndex => Request::ReadIndex(v1::ReadIndexRequest {}),
+        ForwardRequest::Lease { lease, keeps_alive } => {
+            Request::LeaseTime(v1::LeaseTimeRequest { lease: lease.get(), keeps_alive })
+        }
+        ForwardRequest::HandOver(to) => {
+            Request::HandOver(v1::HandOverRequest { to: to.map_or(0, NodeId::get) })
+        }
+        ForwardRequest::Change(changes) => {
+            Request::Changes(serde_json::to_vec(&changes).expect("changes are plain data").into())
+        }
+    };
+    v1::ForwardRequest {
+        cluster_id: envelope.cluster.get(),
+        from: envelope.from.get(),
+        to: envelope.to.get(),
+        incarnation: envelope.incarnation,
+        id: id.0,
+        timeout_ms,
+        request: Some(request),
+        traceparent: traceparent.unwrap_or_default(),
+        tenant,
+    }
+}
+
+/// The response for a node of this feature level.
+pub(in crate::peer) fn forward_response_to_wire(
+    id: u64,
+    result: Result<ForwardResponse, RequestError>,
+    feature_level: u32,
+) -> v1::ForwardResponse {
+    use v1::forward_response::Response;
+    let response = match result {
+        Ok(ForwardResponse::Applied { id, outcome }) => {
+            Response::Applied(applied_to_wire(id, outcome, feature_level))
+        }
+        Ok(ForwardResponse::ReadAt(index)) => {
+            Response::ReadIndex(v1::ReadIndexResponse { index: index.get() })
+        }
+        Ok(ForwardResponse::Lease(time)) => Response::LeaseTime(v1::LeaseTimeResponse {
+            is_over: time.is_none(),
+            ttl_ms: time.map_or(0, |time| time.ttl_ms),
+            left_ms: time.map_or(0, |time| time.left_ms),
+        }),
+        Ok(ForwardResponse::HandedOver { leader, term }) => {
+            Response::HandOver(v1::HandOverResponse { leader_id: leader.get(), term: term.get() })
+        }
+        Ok(ForwardResponse::Changed(membership)) => match membership.encode() {
+            Ok(json) => Response::Membership(json.into()),
+            Err(error) => Response::Error(not_changed(error.to_string())),
+        },
+        Err(error) => Response::Error(forward_error_to_wire(&error)),
+    };
+    v1::ForwardResponse { id, response: Some(response) }
+}
+
+fn not_changed(message: String) -> v1::ForwardError {
+    v1::ForwardError { reason: v1::forward_error::Reason::NotChanged.into(), message, leader_id: 0 }
+}
+
+fn applied_to_wire(id: EntryId, outcome: Outcome, feature_level: u32) -> v1::Applied {
+    let effect = if feature_level >= level::OUTCOME {
+        let json = serde_json::to_vec(&outcome.effect.without_unasked()).expect("an effect is plain data");
+        v1::Applied { outcome: json.into(), ..Default::default() }
+    } else {
+        old_outcome::effect_to_wire(outcome.effect)
+    };
+    v1::Applied { term: id.term.get(), index: id.index.get(), revision: outcome.revision.get(), ..effect }
+}
+
+fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
+    use v1::forward_error::Reason;
+    let mut leader_id = 0;
+    let reason = match error {
+        RequestError::NotLeader { leader, .. } => {
+            leader_id = leader.map_or(0, NodeId::get);
+            Reason::NotLeader
+        }
+        RequestError::Overloaded { .. } | RequestError::LeaderOverloaded(_) => Reason::Overloaded,
+        RequestError::DiskFull { .. } => Reason::DiskFull,
+        RequestError::Replaced => Reason::Replaced,
+        RequestError::NotChanged(reason) => return not_changed(reason.clone()),
+        RequestError::NotHandedOver(reason) => {
+            let message = reason.clone();
+            return v1::ForwardError { reason: Reason::NotHandedOver.into(), message, leader_id };
+        }
+        // Requests for a database file are not forwarded.
+        RequestError::Refused(_)
+        | RequestError::NotUnderstood { .. }
+        | RequestError::NothingApplied
+        | RequestError::SnapshotFailed { .. } => Reason::Invalid,
+        RequestError::NoLeader { .. }
+        | RequestError::ReadTimedOut { .. }
+        | RequestError::ReadBehind { .. } => Reason::Expired,
+        RequestError::UnknownOutcome { .. } => Reason::UnknownOutcome,
+        RequestError::ShuttingDown => Reason::ShuttingDown,
+    };
+    v1::ForwardError { reason: reason.into(), message: error.to_string(), leader_id }
+}
+
+/// The result of a request forwarded to the node with the name `leader`.
+pub(in crate::peer) fn forward_response_from_wire(
+    wire: v1::ForwardResponse,
+    leader: &str,
+) -> Result<ForwardResponse, ForwardFailure> {
+    use v1::forward_response::Response;
+    match wire.response {
+        Some(Response::Applied(applied)) => applied_from_wire(applied),
+        Some(Response::ReadIndex(read)) => Ok(ForwardResponse::ReadAt(LogIndex::new(read.index))),
+        Some(Response::LeaseTime(v1::LeaseTimeResponse { is_over, ttl_ms, left_ms })) => {
+            Ok(ForwardResponse::Lease((!is_over).then_some(LeaseTime { ttl_ms, left_ms })))
+        }
+        Some(Response::HandOver(handed)) => Ok(ForwardResponse::HandedOver {
+            leader: NodeId::new(handed.leader_id),
+            term: Term::new(handed.term),
+        }),
+        Some(Response::Membership(json)) => match Membership::decode(&json) {
+            Ok(membership) => Ok(ForwardResponse::Changed(membership)),
+            Err(error) => Err(lost(&error.to_string())),
+        },
+        Some(Response::Error(error)) => Err(forward_failure(&error, leader)),
+        None => Err(lost("the leader's response is unknown to this version: upgrade this node")),
+    }
+}
+
+fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
+    let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
+    let effect = if applied.outcome.is_empty() {
+        old_outcome::effect_from_wire(applied)
+    } else {
+        serde_json::from_slice(&applied.outcome).ok()
+    };
+    let effect =
+        effect.ok_or_else(|| lost("the leader's response has an effect unknown to this version: upgrade"))?;
+    Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
+}
+
+fn forward_failure(error: &v1::ForwardError, leader: &str) -> ForwardFailure {
+    use v1::forward_error::Reason;
+    match Reason::try_from(error.reason) {
+        // It was not taken, and another node may lead soon.
+        Ok(Reason::NotLeader | Reason::ShuttingDown) => ForwardFailure::NotTaken,
+        Ok(Reason::DiskFull) => ForwardFailure::Refused(RequestError::DiskFull { node: leader.to_owned() }),
+        Ok(Reason::Replaced) => ForwardFailure::Refused(RequestError::Replaced),
+        Ok(Reason::NotHandedOver) => {
+            ForwardFailure::Refused(RequestError::NotHandedOver(error.message.clone()))
+        }
+        Ok(Reason::NotChanged) => ForwardFailure::Refused(RequestError::NotChanged(error.message.clone())),
+        Ok(Reason::Overloaded) => {
+            ForwardFailure::Refused(RequestError::LeaderOverloaded(error.message.clone()))
+        }
+        Ok(Reason::Invalid | Reason::Expired) => {
+            ForwardFailure::Refused(RequestError::Refused(error.message.clone()))
+        }
+        Ok(Reason::UnknownOutcome | Reason::Unspecified) | Err(_) => lost(&error.message),
+    }
+}
+
+fn lost(reason: &str) -> ForwardFailure {
+    ForwardFailure::Lost { reason: reason.to_owned() }
+}
+
+/// The status that ends a stream of forwarded requests when its node stops in order. It follows the last response, so
+/// the node did not take any request that is still unanswered.
+pub(in crate::peer) fn took_no_more() -> Status {
+    let message = "the node is shutting down: it did not take what it has not answered";
+    let mut status = Status::unavailable(message);
+    status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(NOT_APPLIED));
+    status
+}
+
+/// Whether a stream of forwarded requests ended with [`took_no_more`].
+pub(in crate::peer) fn is_took_no_more(status: &Status) -> bool {
+    status.metadata().get(OUTCOME).is_some_and(|outcome| outcome == NOT_APPLIED)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use lograft_kv::{Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, OpEffect, TxnEffect, VersionedValue};
+    use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
+    use lograft_types::LeaseId;
+    use prost::Message;
+
+    use super::*;
+
+    /// What a node of this level hears of an effect, and the bytes that this takes.
+    fn sent(effect: Effect, feature_level: u32) -> (Effect, usize) {
+        let outcome = Outcome { revision: Revision::new(9), effect };
+        let applied = ForwardResponse::Applied { id: entry_id(1, 2), outcome };
+        let wire = forward_response_to_wire(7, Ok(applied), level_of(&forward_stream((), feature_level)));
+        let bytes = wire.encoded_len();
+        match forward_response_from_wire(wire, "n1") {
+            Ok(ForwardResponse::Applied { outcome, .. }) => (outcome.effect, bytes),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn only_an_older_member_gets_the_previous_value_without_asking() {
+        let prev = Some(VersionedValue { value: vec![7; 1000].into(), ..VersionedValue::default() });
+        let (set, deleted) = (Effect::Set { prev: prev.clone().map(Into::into) }, Effect::Deleted { prev });
+        assert_eq!(sent(set.clone(), level::OUTCOME).0, Effect::Set { prev: None });
+        let existed = Effect::Deleted { prev: Some(VersionedValue::default()) };
+        assert_eq!(sent(deleted.clone(), level::OUTCOME).0, existed);
+        for effect in [set, deleted] {
+            assert_eq!(sent(effect.clone(), level::OUTCOME - 1).0, effect);
+        }
+        assert_eq!(level_of(&Request::new(())), 0, "older versions say nothing");
+    }
+
+    #[test]
+    fn the_longest_outcome_of_a_deleted_range_fits_into_a_message() {
+        let (key, revision) =
+            (Bytes::from(vec![7; MAX_RETURNED_BYTES / MAX_TOUCHED_KEYS]), Revision::new(1 << 60));
+        let stored = VersionedValue {
+            value: Bytes::new(),
+            create_revision: revision,
+            mod_revision: revision,
+            version: u64::MAX,
+            lease: LeaseId::new(1 << 60),
+        };
+        let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.of(&key); MAX_TOUCHED_KEYS] };
+        let effect = Effect::Txn(TxnEffect { succeeded: true, effects: vec![gone] });
+        let (heard, bytes) = sent(effect.clone(), level::OUTCOME);
+        assert!(heard == effect && bytes < MAX_PEER_MESSAGE_BYTES, "{bytes} bytes");
+    }
+}

@@ -1,0 +1,141 @@
+//! TLS handshakes: a flood of them holds up no request, and those that fail are counted, and logged now and then.
+
+use std::fmt::Display;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
+
+use lograft_actor::rate_limited_log::RateLimitedLog;
+
+/// So many handshakes compute before everything else has its turn.
+///
+/// 4: beside 200 connections that only make handshakes, an open one then waits 45 ms, and without turns for seconds
+/// (measured with an unoptimised program).
+const AT_A_TIME: usize = 4;
+
+/// The handshakes of one port.
+#[derive(Debug)]
+pub(crate) struct Handshakes {
+    /// Clients or peers.
+    of: &'static str,
+    turns: Semaphore,
+    failures: RateLimitedLog,
+}
+
+impl Handshakes {
+    pub(super) fn new(of: &'static str) -> Self {
+        Self { of, turns: Semaphore::new(AT_A_TIME), failures: RateLimitedLog::default() }
+    }
+
+    /// Makes a handshake. It waits for its turn whenever it could go on, and holds up no other while it waits for its client,
+    /// which has this much time for all its parts. `None`: the client took too long.
+    ///
+    /// The time until a turn is not the client's. Otherwise, a busy node would end the handshakes of everybody in a flood.
+    pub(super) async fn make<T>(
+        &self,
+        mut patience: Duration,
+        handshake: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut handshake = pin!(handshake);
+        loop {
+            let turn = self.turns.acquire().await;
+            // All tasks that are ready now run first.
+            yield_now().await;
+            let polled = poll_fn(|context| Poll::Ready(handshake.as_mut().poll(context))).await;
+            drop(turn);
+            if let Poll::Ready(made) = polled {
+                return Some(made);
+            }
+            let begun = Instant::now();
+            // Whether it was woken in time or not: the rest of the time says it.
+            drop(timeout(patience, woken()).await);
+            patience = patience.saturating_sub(begun.elapsed());
+            if patience.is_zero() {
+                return None;
+            }
+        }
+    }
+
+    /// How many have failed.
+    pub(super) fn failures(&self) -> u64 {
+        self.failures.total()
+    }
+
+    /// A handshake has failed, or did not begin where it should have.
+    pub(super) fn failed(&self, why: impl Display) {
+        self.failures.tell(|others| warn!(port = self.of, others, "a TLS handshake failed: {why}"));
+    }
+}
+
+/// Waits until something wakes the task: what it has just polled can go on.
+async fn woken() {
+    let mut waits = true;
+    poll_fn(|_| if std::mem::take(&mut waits) { Poll::Pending } else { Poll::Ready(()) }).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use tokio::sync::Notify;
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(10);
+
+    #[tokio::test]
+    async fn between_a_few_handshakes_everything_else_has_its_turn() {
+        static MADE: AtomicUsize = AtomicUsize::new(0);
+        let handshakes = Arc::new(Handshakes::new("clients"));
+        let mut flood = JoinSet::new();
+        for _ in 0..100 {
+            let handshakes = Arc::clone(&handshakes);
+            flood.spawn(async move {
+                let made = async { MADE.fetch_add(1, Ordering::Relaxed) };
+                handshakes.make(PATIENCE, made).await
+            });
+        }
+        let mut before = 0;
+        while flood.try_join_next().is_some() || !flood.is_empty() {
+            yield_now().await;
+            let made = MADE.load(Ordering::Relaxed);
+            assert!(made - before <= AT_A_TIME, "{before} and then {made}");
+            before = made;
+        }
+        assert_eq!(before, 100);
+    }
+
+    #[tokio::test]
+    async fn handshakes_that_wait_for_their_clients_hold_up_no_other() {
+        let (handshakes, answer) = (Handshakes::new("clients"), Notify::new());
+        let slow = (0..2 * AT_A_TIME).map(|_| handshakes.make(PATIENCE, answer.notified()));
+        let slow = futures_util::future::join_all(slow);
+        let quick = async {
+            assert_eq!(handshakes.make(PATIENCE, async { "made" }).await, Some("made"));
+            answer.notify_waiters();
+        };
+        let all = async { tokio::join!(slow, quick) };
+        timeout(PATIENCE, all).await.expect("nobody waits for a slow client");
+    }
+
+    #[tokio::test]
+    async fn only_the_time_of_the_client_counts() {
+        let (handshakes, patience) = (Handshakes::new("clients"), Duration::from_millis(50));
+        assert_eq!(handshakes.make(patience, std::future::pending::<()>()).await, None);
+        let turns = handshakes.turns.acquire_many(AT_A_TIME as u32).await.unwrap();
+        let node_is_busy = async {
+            tokio::time::sleep(3 * patience).await;
+            drop(turns);
+        };
+        let (made, ()) = tokio::join!(handshakes.make(patience, async { "made" }), node_is_busy);
+        assert_eq!(made, Some("made"));
+    }
+}

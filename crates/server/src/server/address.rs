@@ -1,0 +1,353 @@
+//! A member makes sure that its cluster knows where it is, so that the others find it.
+//!
+//! At every start, because the configuration may say something else by now: the member has moved, or an operator has
+//! changed its address meanwhile. The settings say where the member is: `--initial-advertise-peer-urls`, or the member's URL
+//! in `--initial-cluster`. That list may have been out of date for years, so it counts only if the member is reached there,
+//! and not where the cluster looks for it.
+//!
+//! If the member has a leader, it asks that one. If not, perhaps no leader can reach it, and it asks the members one after
+//! another to pass the change on.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use super::directory::founded_alone;
+use crate::peer::Dialer;
+use crate::peer::join::AddressChange;
+use lograft_actor::{NodeHandle, RequestOptions};
+use lograft_config::{HttpUrl, ServerConfig};
+use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
+use lograft_proto::v1;
+use lograft_proto::v1::raft_client::RaftClient;
+use lograft_storage::{Directory, Meta, Standing};
+use lograft_types::MemberChange;
+
+/// How long a leader may take to answer.
+const LEADER_ANSWERS: Duration = Duration::from_secs(1);
+/// The pause between two rounds of requests.
+const PAUSE: Duration = Duration::from_millis(500);
+/// The member says so in its log if nobody finds it after this many rounds without a leader, and after each further
+/// [`ROUNDS_TO_REMINDER`].
+const ROUNDS_TO_NEWS: usize = 2;
+/// The member logs every so many rounds that its cluster does not know its address yet.
+const ROUNDS_TO_REMINDER: usize = 20;
+
+/// Where the settings and the directory say that the members are.
+pub(super) fn listed_peers(config: &ServerConfig, meta: &Meta) -> Vec<(String, String)> {
+    let first = meta.members.iter().flat_map(|member| {
+        let urls = member.peer_urls.iter();
+        urls.map(|url| (member.name.clone(), url.clone()))
+    });
+    config.others().into_iter().chain(first).collect()
+}
+
+/// The URLs at which the cluster knows this member, as far as its directory tells.
+fn known_peer_urls(meta: &Meta) -> Vec<String> {
+    let first = meta.members.iter().find(|member| member.id == meta.node_id);
+    let first = first.map(|member| member.peer_urls.clone()).unwrap_or_default();
+    meta.peer_url.clone().map_or(first, |url| vec![url])
+}
+
+/// Where this member was reached before this start, as far as its directory tells.
+pub(super) fn reached_at(meta: &Meta) -> Option<String> {
+    meta.reached_at.clone().or_else(|| known_peer_urls(meta).pop())
+}
+
+/// Where a member is, according to its settings.
+#[derive(Clone, Debug)]
+pub(super) struct OwnAddress {
+    name: String,
+    /// Identifies this process.
+    pub(super) run_id: u64,
+    /// This member at the URL that a setting names, if there is one.
+    stated: Option<AddressClaim>,
+    /// Where it listens for its peers.
+    listens: String,
+    /// Where others may find it: what it says in handshakes.
+    pub(super) peer_urls: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+struct AddressClaim {
+    moved: AddressChange,
+    source: Source,
+}
+
+/// What says where a member is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Source {
+    /// `--initial-advertise-peer-urls`.
+    Flag,
+    /// `--initial-cluster`: it counts if the others do not find the member elsewhere.
+    List,
+    /// Where it listens: it counts if nobody finds the member at all.
+    Listener,
+}
+
+impl OwnAddress {
+    /// A default address never moves a member that others can reach. A displaced member has always moved: it could not start
+    /// otherwise.
+    pub(super) fn of(config: &ServerConfig, meta: &Meta) -> Self {
+        let displaced = (meta.standing == Standing::Displaced).then_some(&config.peer_url);
+        let given = config.given_peer_url().or(displaced);
+        // Without either, it may be where it listens, if others can mean this machine by that.
+        let is_local = |url: &String| HttpUrl::parse(url).is_ok_and(|url| url.is_loopback());
+        let means_this = |url: &&HttpUrl| {
+            !url.is_unspecified() && (!url.is_loopback() || known_peer_urls(meta).iter().all(is_local))
+        };
+        let is_tls = config.listen_peer_urls.iter().any(HttpUrl::is_tls);
+        let same_place = || {
+            let known = HttpUrl::parse(known_peer_urls(meta).first()?).ok()?;
+            let listens_there = config.listen_peer_urls.iter().any(|url| url.port() == known.port());
+            (known.is_tls() != is_tls && listens_there).then(|| known.with_tls(is_tls))
+        };
+        // Without a list, it may only have begun to speak TLS.
+        let listed = config.listed_peer_url().cloned().or_else(same_place);
+        let listed = listed.as_ref();
+        let url = given.or(listed).or(Some(&config.peer_url).filter(means_this));
+        let source = match (given, listed) {
+            (Some(_), _) => Source::Flag,
+            (None, Some(_)) => Source::List,
+            (None, None) => Source::Listener,
+        };
+        let stated = url.map(|url| AddressClaim {
+            moved: AddressChange {
+                name: meta.name.clone(),
+                incarnation: meta.incarnation,
+                peer_url: url.to_string(),
+            },
+            source,
+        });
+        let mut peer_urls: Vec<_> = stated.iter().map(|stated| stated.moved.peer_url.clone()).collect();
+        if given.is_none() {
+            peer_urls.extend(
+                known_peer_urls(meta)
+                    .into_iter()
+                    .filter(|known| Some(known) != url.map(HttpUrl::to_string).as_ref()),
+            );
+        }
+        let listens: Vec<_> = config.listen_peer_urls.iter().map(HttpUrl::to_string).collect();
+        let run_id = rand::random_range(1..=u64::MAX);
+        Self { name: meta.name.clone(), run_id, stated, listens: listens.join(","), peer_urls }
+    }
+
+    /// Asks until the cluster knows where this member is, and returns that URL.
+    pub(super) async fn announce(self, handle: NodeHandle, dialer: Dialer) -> String {
+        let mut rounds = 0_usize;
+        loop {
+            let mut refusals = Vec::new();
+            match self.ask_the_leader(&handle, &dialer).await {
+                Ok(peer_url) => return peer_url,
+                // A node that has stopped needs no address.
+                Err(RequestError::ShuttingDown) => return std::future::pending().await,
+                Err(why) => refusals.push(why.to_string()),
+            }
+            let Ok(status) = handle.status().await else { return std::future::pending().await };
+            let header = status.header;
+            let (own, others): (Vec<_>, Vec<_>) =
+                status.members.into_iter().partition(|member| member.id == header.node);
+            // Any setting may be out of date. Where this member cannot reach itself, the others try what its handshakes say.
+            if let Some(AddressClaim { moved, .. }) = &self.stated
+                && self.is_only_at(&dialer, header, &own, &moved.peer_url).await
+            {
+                for MemberStatus { name, peer_urls, .. } in others {
+                    let Some(url) = peer_urls.first() else { continue };
+                    match moved.tell(&dialer, &name, url).await {
+                        Ok(()) => {
+                            info!(peer_url = moved.peer_url, "the cluster knows the new address");
+                            return moved.peer_url.clone();
+                        }
+                        Err(why) => refusals.push(format!("{url}: {why}")),
+                    }
+                }
+            }
+            rounds += 1;
+            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_NEWS {
+                self.say_if_nobody_finds_it(&dialer, header, own, status.leader.is_some()).await;
+            }
+            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_NEWS
+                && let Some(AddressClaim { moved, .. }) = &self.stated
+            {
+                let why = refusals.join("; ");
+                warn!(
+                    peer_url = moved.peer_url,
+                    why, "the cluster has not confirmed this member's address yet"
+                );
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Through the leader, makes the configuration say where this member is, unless it does already. Returns that URL.
+    async fn ask_the_leader(&self, handle: &NodeHandle, dialer: &Dialer) -> Result<String, RequestError> {
+        handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_ANSWERS)).await?;
+        let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
+        let own = status.members.into_iter().find(|member| member.id == status.header.node);
+        let configured = own.map(|own| own.peer_urls).unwrap_or_default();
+        let stated = self.stated.as_ref().filter(|stated| stated.source != Source::Listener);
+        let Some(AddressClaim { moved, source }) = stated else {
+            return Ok(configured.into_iter().next().unwrap_or_default());
+        };
+        let peer_url = moved.peer_url.clone();
+        if configured.is_empty() || configured == [peer_url.clone()] {
+            return Ok(peer_url);
+        }
+        for url in &configured {
+            if self.is_here(dialer, status.header, url).await {
+                if *source == Source::Flag {
+                    warn!(
+                        configured = url,
+                        ignored = peer_url,
+                        "--initial-advertise-peer-urls is out of date: this member is where its cluster looks for it"
+                    );
+                }
+                return Ok(url.clone());
+            }
+        }
+        if *source == Source::List && !self.is_here(dialer, status.header, &peer_url).await {
+            // The leader has found it, perhaps through a network that does not lead from here to here.
+            return Ok(configured.into_iter().next().unwrap_or_default());
+        }
+        info!(peer_url, "this member has moved: it tells its cluster");
+        let peer_urls = vec![peer_url.clone()];
+        let change = MemberChange::Update { member: status.header.node.to_string(), peer_urls };
+        handle.request(ClientRequest::ChangeMembers(vec![change]), RequestOptions::default()).await?;
+        info!(peer_url, "the cluster knows the new address");
+        Ok(peer_url)
+    }
+
+    /// A member without a leader may be somewhere else than the others look for it.
+    async fn say_if_nobody_finds_it(
+        &self,
+        dialer: &Dialer,
+        header: Header,
+        own: Vec<MemberStatus>,
+        has_leader: bool,
+    ) {
+        let Some(own) = own.into_iter().next().filter(|_| !has_leader) else { return };
+        if own.peer_urls.iter().any(|url| url.starts_with("https://")) && !self.listens.contains("https://") {
+            warn!(
+                looked_for = own.peer_urls.join(","),
+                listens = self.listens,
+                "the cluster knows this member at https://: start it with that in --listen-peer-urls again, and with its certificates"
+            );
+            return;
+        }
+        let mut looked_for = own.peer_urls;
+        looked_for.extend(self.peer_urls.iter().cloned());
+        looked_for.sort();
+        looked_for.dedup();
+        for url in &looked_for {
+            match self.who_is_at(dialer, header, url).await {
+                Some(Occupant::This) => return,
+                Some(Occupant::Copy) => {
+                    warn!(
+                        url,
+                        "another process runs there with a copy of this data directory, and the cluster goes on with that one: \
+                         stop this one for good, and delete its directory"
+                    );
+                    return;
+                }
+                None => {}
+            }
+        }
+        warn!(
+            looked_for = looked_for.join(","),
+            listens = self.listens,
+            "no leader finds this member: it is not reached where the others look for it; let --listen-peer-urls agree with \
+             that, or say where the member is now with --initial-advertise-peer-urls; if all members have moved, list \
+             their current peer URLs in --initial-cluster"
+        );
+    }
+
+    /// Whether this member is at this URL, and nowhere that the cluster looks for it.
+    async fn is_only_at(&self, dialer: &Dialer, header: Header, own: &[MemberStatus], url: &str) -> bool {
+        for configured in own.iter().flat_map(|own| &own.peer_urls) {
+            if self.is_here(dialer, header, configured).await {
+                return false;
+            }
+        }
+        self.is_here(dialer, header, url).await
+    }
+
+    async fn is_here(&self, dialer: &Dialer, own: Header, url: &str) -> bool {
+        self.who_is_at(dialer, own, url).await == Some(Occupant::This)
+    }
+
+    /// Whether this member is at this URL, which refuses a message that says it is from itself.
+    async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
+        let channel = dialer.connect(&self.name, url, |endpoint| endpoint).await.ok()?;
+        let asked = async {
+            let node = own.node.get();
+            let request = v1::MemberStatusRequest {
+                cluster_id: own.cluster.get(),
+                from: node,
+                to: node,
+                run_id: self.run_id,
+            };
+            RaftClient::new(channel).status(request).await.err()
+        };
+        let refusal = tokio::time::timeout(LEADER_ANSWERS, asked).await.ok().flatten()?;
+        let says = |what: Refusal| refusal.message() == what.to_string();
+        if says(Refusal::ImpossibleSender(own.node)) {
+            return Some(Occupant::This);
+        }
+        says(Refusal::RunsTwice { name: self.name.clone() }).then_some(Occupant::Copy)
+    }
+}
+
+/// Which process of a member is at a URL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Occupant {
+    /// The one that asks.
+    This,
+    /// One with a copy of its data directory.
+    Copy,
+}
+
+/// Records for later starts where the cluster knows this member, and where it is first reached. Never returns.
+///
+/// Each is written once at most, and only after a move: the thread of the actor waits for it.
+pub(super) async fn remember(
+    moving: &mut JoinSet<String>,
+    reached_at: &mut watch::Receiver<Option<String>>,
+    directory: &mut Directory,
+) {
+    let mut reached = None;
+    loop {
+        let before = directory.meta().expect("the directory has an identity").clone();
+        let mut meta = before.clone();
+        tokio::select! {
+            biased;
+            Some(told) = moving.join_next() => {
+                meta = known_at(told.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
+            }
+            Ok(()) = reached_at.changed(), if reached.is_none() => reached.clone_from(&reached_at.borrow()),
+            else => std::future::pending().await,
+        }
+        if reached.is_some() && reached != self::reached_at(&meta) {
+            meta.reached_at.clone_from(&reached);
+        }
+        if meta != before
+            && let Err(error) = directory.update(meta)
+        {
+            warn!(%error, "the data directory does not say where the cluster finds this member");
+        }
+    }
+}
+
+/// What the directory says once the cluster knows the member at this URL.
+fn known_at(peer_url: String, meta: Meta) -> Meta {
+    if peer_url.is_empty() || known_peer_urls(&meta) == [peer_url.clone()] {
+        return meta;
+    }
+    // Away from the other cluster's address, a displaced node is a member of its own cluster again, and on probation anew.
+    let meta = match meta.standing {
+        Standing::Displaced => founded_alone(Meta { standing: Standing::Member, ..meta }),
+        _ => meta,
+    };
+    Meta { peer_url: Some(peer_url), ..meta }
+}

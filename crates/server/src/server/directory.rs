@@ -1,0 +1,393 @@
+//! The data directory at a start: whose it is, how a new one becomes a member's, and what it holds.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use lograft_node::StartState;
+use lograft_storage::database::{self, DatabaseFile, database_path};
+use lograft_storage::{
+    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, RecoveredLog, Standing,
+};
+use lograft_types::file::check_symlinks;
+use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
+use tokio::sync::{mpsc, watch};
+use tracing::{info, warn};
+
+use super::error::StartError;
+use super::ports::{Listeners, Ports, PortsTls};
+use super::routes::{bootstrap_peer_router, newcomer_router};
+use crate::api::ApiError;
+use crate::peer::Dialer;
+use crate::peer::join::{FounderInfo, JoinResult, JoinedMember, MAX_CALLERS, Newcomer, NewcomerService};
+use crate::server::systemd;
+use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
+use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
+use lograft_net::HttpUrl;
+
+/// A node that founded a cluster by itself gives way to another cluster's member for so long, in seconds.
+///
+/// A day: by then, the members that were away are back. Later, a wrong address in another cluster is more likely, and must
+/// not stop this one.
+const PROBATION_S: u64 = 24 * 3600;
+
+/// Locks the data directory and checks that it belongs to this node. An empty directory becomes this node's, which must
+/// then ask the others what it is.
+///
+/// # Errors
+/// [`StartError`]: the directory cannot be used, or belongs to another node.
+pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
+    check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
+    let is_alone = config.others().is_empty();
+    if is_alone && !config.may_found() && !Directory::is_founded(&config.data_dir) {
+        // Checked before anything is created: if the directory was only moved away, nothing may take its place.
+        return Err(ConfigError::Contradiction(
+            "--initial-cluster-state existing: there is nobody to ask: list the members of the cluster in --initial-cluster"
+                .to_owned(),
+        )
+        .into());
+    }
+    let mut directory = Directory::open(&config.data_dir)?;
+    match directory.meta() {
+        Some(meta) => {
+            let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
+            match check_standing(directory.path(), meta) {
+                // Elsewhere it is a cluster of its own.
+                Err(StartError::Displaced { .. }) if has_moved => {}
+                checked => checked?,
+            }
+            let existing = StoredIdentity {
+                identity: meta.identity(),
+                name: &meta.name,
+                cluster_token: meta.cluster_token.as_deref(),
+                is_first: matches!(meta.standing, Standing::Member | Standing::Restored)
+                    && meta.added_index == LogIndex::ZERO,
+                members: &meta.members,
+            };
+            if let Some(ignored) = config.reconcile(&existing)? {
+                warn!("{ignored}");
+            }
+        }
+        None => {
+            let new = Meta {
+                format_version: FORMAT_VERSION,
+                cluster_id: ClusterId::new(0),
+                node_id: NodeId::new(0),
+                name: config.name.clone(),
+                incarnation: new_incarnation(),
+                standing: Standing::Joining,
+                added_index: LogIndex::ZERO,
+                members: Vec::new(),
+                founders: Vec::new(),
+                has_log: false,
+                founded_alone_s: None,
+                replaces: None,
+                peer_url: None,
+                reached_at: None,
+                restored_from: None,
+                cluster_token: None,
+            };
+            directory.initialize(new)?;
+        }
+    }
+    Ok(directory)
+}
+
+/// Checks that the node of this directory has not stopped for good.
+///
+/// # Errors
+/// [`StartError::Removed`], [`StartError::Outdated`] and [`StartError::Displaced`].
+pub(crate) fn check_standing(path: &Path, meta: &Meta) -> Result<(), StartError> {
+    let (path, name) = (path.to_owned(), meta.name.clone());
+    match meta.standing {
+        Standing::Removed => Err(StartError::Removed { path }),
+        Standing::Outdated => Err(StartError::Outdated { path, name }),
+        Standing::Displaced => Err(StartError::Displaced { path, name }),
+        Standing::Joining | Standing::Restored | Standing::Member => Ok(()),
+    }
+}
+
+/// Creates the data directory of one of the first members, for a caller that creates those of all of them. An existing
+/// directory stays as it is.
+///
+/// # Errors
+/// [`StartError`]: the directory cannot be used, or belongs to another node.
+pub fn found_directory(config: &ServerConfig) -> Result<(), StartError> {
+    let mut directory = open_directory(config)?;
+    if let Some(new) = directory.meta().filter(|meta| meta.standing == Standing::Joining).cloned() {
+        directory.update(founder(config, new, &BTreeMap::new())?)?;
+    }
+    Ok(())
+}
+
+/// The metadata of a node that is one of the first members of a new cluster. `others`: what they have said about
+/// themselves.
+fn founder(
+    config: &ServerConfig,
+    meta: Meta,
+    others: &BTreeMap<String, FounderInfo>,
+) -> Result<Meta, ConfigError> {
+    let meta = if meta.standing == Standing::Restored {
+        meta
+    } else {
+        let NewIdentity { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
+        let cluster_token = Some(config.cluster_token().to_owned());
+        Meta { cluster_id: cluster, node_id: node, members, cluster_token, ..meta }
+    };
+    let own = FounderInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
+    let said =
+        |member: &Member| if member.id == meta.node_id { Some(&own) } else { others.get(&member.name) };
+    let known = meta.members.iter().filter_map(|member| Some((member.id, said(member)?)));
+    let founders = known.filter(|(_, said)| said.incarnation != 0).map(|(id, said)| Founder {
+        id,
+        incarnation: said.incarnation,
+        feature_level: said.feature_level,
+    });
+    let is_alone = meta.members.len() == 1 && meta.restored_from.is_none();
+    let meta = Meta { standing: Standing::Member, founders: founders.collect(), ..meta };
+    Ok(if is_alone { founded_alone(meta) } else { meta })
+}
+
+/// From now on, the node may turn out to be at the address of another cluster's member: see [`probation_left`].
+pub(super) fn founded_alone(meta: Meta) -> Meta {
+    Meta { founded_alone_s: Some(seconds_since_1970()), ..meta }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the directory tells when it was made; a wrong clock only ends the probation early"
+)]
+fn seconds_since_1970() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// For how long the address of a node that founded its cluster by itself may still turn out to be a member's.
+pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
+    let lasted_s = seconds_since_1970().saturating_sub(meta.founded_alone_s?);
+    PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
+}
+
+/// Asks the other members what this node with its new directory is, and answers those that ask the same. Clients are told
+/// what the node waits for.
+///
+/// # Errors
+/// The cluster exists and does not wait for this directory, or a port is taken.
+pub(super) async fn become_member(
+    config: &ServerConfig,
+    directory: &mut Directory,
+    tls: &PortsTls,
+) -> Result<(), StartError> {
+    let new = directory.meta().expect("the directory has an owner").clone();
+    let is_restored = new.standing == Standing::Restored;
+    let would_found = match config.may_found() {
+        _ if is_restored => Some(new.cluster_id),
+        true => Some(config.found(0)?.identity.cluster),
+        false => None,
+    };
+    let newcomer = Newcomer {
+        name: new.name.clone(),
+        incarnation: new.incarnation,
+        feature_level: config.feature_level,
+        would_found,
+        others: if is_restored { restored_with(config, &new)? } else { config.others() },
+        // Members of the cluster that is lost may still look for this one.
+        has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
+        is_local: config.listen_peer_urls.iter().all(HttpUrl::is_loopback),
+        is_restored,
+        dialer: Dialer::new(tls.peers.clone(), None),
+    };
+    let (callers, mut called) = mpsc::channel(MAX_CALLERS);
+    let names: Vec<_> = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
+    let service = NewcomerService {
+        name: config.name.clone(),
+        would_found,
+        incarnation: new.incarnation,
+        feature_level: config.feature_level,
+        is_restored,
+        others: names.clone(),
+        callers,
+        ignored: Default::default(),
+    };
+    let routes = bootstrap_peer_router(service);
+    let (awaited, missing) = watch::channel(names);
+    let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
+    let listeners = Listeners::bind(config, None).await?;
+    let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
+    systemd::ready(&ApiError::waits_for(&missing.borrow()).message);
+    let outcome = newcomer.ask(&mut called, &awaited).await;
+    // The ports are bound again when the node serves.
+    ports.shutdown().await;
+    directory.update(member_meta(config, new, outcome?, directory.path())?)?;
+    Ok(())
+}
+
+/// What the new directory at `path` says about its node once the others have answered.
+fn member_meta(
+    config: &ServerConfig,
+    new: Meta,
+    outcome: JoinResult,
+    path: &Path,
+) -> Result<Meta, StartError> {
+    let is_restored = new.standing == Standing::Restored;
+    Ok(match outcome {
+        JoinResult::Founder(others) => founder(config, new, &others)?,
+        // The others have counted on this directory, and have begun.
+        JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
+            founder(config, new, &BTreeMap::new())?
+        }
+        JoinResult::Joined(_) if is_restored => {
+            let why = "its cluster exists already: a node that joins it needs an empty directory";
+            return Err(ConfigError::OtherDirectory(format!("{}: {why}", path.display())).into());
+        }
+        JoinResult::Joined(JoinedMember {
+            identity: Identity { cluster, node },
+            added_index,
+            members,
+            founders,
+        }) => {
+            Meta {
+                cluster_id: cluster,
+                node_id: node,
+                standing: Standing::Member,
+                added_index,
+                members,
+                founders,
+                // Whoever added the member has said where it is.
+                peer_url: Some(config.peer_url.to_string()),
+                cluster_token: config.given_cluster_token().map(str::to_owned),
+                ..new
+            }
+        }
+    })
+}
+
+/// The other members of a restored cluster by name: where the settings list them, or where the restore was told.
+///
+/// # Errors
+/// The settings list a node that the restore did not know of. Each would begin a cluster of its own, with the same keys.
+fn restored_with(config: &ServerConfig, meta: &Meta) -> Result<Vec<(String, String)>, ConfigError> {
+    let listed: BTreeMap<String, String> = config.others().into_iter().collect();
+    if let Some(name) = listed.keys().find(|name| meta.members.iter().all(|member| member.name != **name)) {
+        return Err(ConfigError::OtherDirectory(format!(
+            "--initial-cluster lists {name}, and the backup was restored for a cluster without it: restore it into an empty \
+             directory with this --initial-cluster, or start the node with the flags of the restore"
+        )));
+    }
+    let others = meta.members.iter().filter(|member| member.id != meta.node_id);
+    let url = |member: &Member| listed.get(&member.name).or(member.peer_urls.first()).cloned();
+    Ok(others.filter_map(|member| Some((member.name.clone(), url(member)?))).collect())
+}
+
+/// Checks that a restored directory still has its backup. Without it, the node would begin as an empty one.
+///
+/// # Errors
+/// [`StartError::BackupLost`], and any I/O error.
+pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
+    let path = directory.path();
+    let is_new = |meta: &&Meta| meta.restored_from.is_some() && !meta.has_log && !Directory::is_begun(path);
+    let Some(meta) = directory.meta().filter(is_new) else { return Ok(()) };
+    let verified = |file: &DatabaseFile<HostOs>| lograft_node::verify(file, load_threads());
+    let newest = database::open_newest(&HostOs, path, meta.cluster_id, verified)?;
+    if newest.found.is_some() {
+        return Ok(());
+    }
+    let why = newest.refused.first().map_or_else(|| "it is gone".to_owned(), ToString::to_string);
+    Err(StartError::BackupLost { path: path.to_owned(), why })
+}
+
+/// A warning if the data directory does not survive a restart of the machine.
+pub fn in_memory_warning(dir: &Path) -> Option<String> {
+    lograft_os::file_system::is_in_memory(dir).then(|| {
+        format!(
+            "the data directory {} is in memory (tmpfs or ramfs): a reboot loses it, including acknowledged writes; move it \
+             to a disk",
+            dir.display()
+        )
+    })
+}
+
+/// A random number that identifies a new data directory; never 0.
+pub(crate) fn new_incarnation() -> u64 {
+    rand::random_range(1..=u64::MAX)
+}
+
+/// Adds to an error of the log what to do if the damage cannot be repaired.
+fn damaged(dir: &Path, name: &str, database: &StartState, error: LogError) -> StartError {
+    let is_damage =
+        matches!(error, LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. });
+    if !is_damage {
+        return error.into();
+    }
+    let replace =
+        format!("move the directory away, and give the node a new one with `lograft member replace {name}`");
+    let restore = match database.files.first() {
+        Some(file) => format!(
+            "{} is whole: a copy of it is a backup for `lograft restore`, unless you have a newer one",
+            database_path(dir, file.last.index).display()
+        ),
+        None => "restore your newest backup".to_owned(),
+    };
+    let advice = if database.membership.voters.len() > 1 {
+        format!("If the damage cannot be repaired, and the other members are a majority, {replace}")
+    } else {
+        // The cluster may have grown since.
+        format!(
+            "If the damage cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
+        )
+    };
+    StartError::Damaged { error, advice }
+}
+
+/// A data directory, read and ready to be written.
+pub(super) struct OpenDirectory {
+    pub(super) directory: Directory,
+    pub(super) files: SnapshotFiles,
+    pub(super) database: StartState,
+    pub(super) log: Log<HostOs>,
+    pub(super) recovered: RecoveredLog,
+}
+
+/// Opens the directory, loads the newest database file, and recovers and flushes the log.
+pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<OpenDirectory, StartError> {
+    let meta = directory.meta().expect("the directory has an identity");
+    let identity = meta.identity();
+    directory.check_log()?;
+    let files = SnapshotFiles::new(directory.path(), identity.cluster);
+    // The disk reads the log while the processor loads the database file.
+    let fresh = Log::refresh(HostOs, directory.path());
+    let mut database = files.open(&meta.members)?;
+    database.membership = database.membership.with_founders(&meta.founders);
+    let options = LogOptions {
+        min_segment_bytes: config.limits.min_segment_bytes,
+        max_segment_bytes: config.limits.max_segment_bytes,
+        ..LogOptions::default()
+    };
+    let examined = fresh.and_then(|fresh| fresh.examine(identity, options, database.last()));
+    let examined = examined.map_err(|error| damaged(directory.path(), &meta.name, &database, error))?;
+    if let Some(before) = directory.upgrade(new_incarnation())? {
+        info!(
+            before,
+            now = FORMAT_VERSION,
+            "took the data directory over: older programs refuse it from now on"
+        );
+    }
+    let (log, recovered) = examined.open()?;
+    directory.log_begun()?;
+    if let Some(repair) = &recovered.repaired {
+        warn!(
+            file = %repair.file.display(),
+            offset = repair.offset,
+            bytes = repair.bytes_cut,
+            "cut a torn write at the end of the log; it was never acknowledged"
+        );
+    }
+    // The log may not reach back to an older file, as after an install.
+    database.files.retain(|file| file.last.index >= recovered.log_start.index);
+    info!(
+        entries = recovered.entries.len(),
+        committed = recovered.committed.get(),
+        term = recovered.hard_state.term.get(),
+        "recovered the log"
+    );
+    Ok(OpenDirectory { directory, files, database, log, recovered })
+}

@@ -1,0 +1,457 @@
+//! One complete node: its directory, its log, the actor, the links to its peers and both ports.
+//!
+//! The order of a start is essential: lock the directory, recover the log and flush what was recovered, and only then
+//! open ports. Otherwise a node could make a promise based on data that is only in the page cache, and then lose that
+//! data.
+
+mod address;
+mod directory;
+mod error;
+mod ports;
+mod rights;
+pub(crate) mod routes;
+mod status;
+pub mod systemd;
+
+use std::net::SocketAddr;
+use std::num::NonZero;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use lograft_node::{HaltReason, Introduction, NodeConfig};
+use lograft_raft as raft;
+use lograft_storage::{Directory, HostOs, Log, LogReport, LogThread, Meta, Standing};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
+use tokio::runtime::Runtime;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tracing::{info, warn};
+
+use address::OwnAddress;
+use directory::{OpenDirectory, become_member, open};
+use ports::{Listeners, Ports, PortsTls};
+use routes::{client_router, observer_router, peer_router};
+
+use crate::api::{Api, Exposure};
+use crate::observe::audit::Audit;
+use crate::peer::{Dialer, Gate, Listed, Neighbours, OwnIntroduction, RaftService, Supervisor};
+use crate::port::Audience;
+use lograft_actor::metrics::{Metrics, Stage};
+use lograft_actor::tasks::blocking;
+use lograft_actor::traces::Traces;
+use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
+use lograft_config::{HttpUrl, ServerConfig, Timings};
+use lograft_os::clock::today;
+
+pub(crate) use directory::{check_backup, check_standing, new_incarnation};
+pub use directory::{found_directory, in_memory_warning, open_directory};
+pub use error::StartError;
+
+/// How long a stop may take, beyond an election timeout, before the server warns that the disk holds it up. Handing
+/// over leadership takes an election timeout at most, and the actor then answers requests for two seconds at most.
+const STOP_PATIENCE: Duration = Duration::from_secs(3);
+
+/// The most threads that serve clients by default. With more, the one actor would be the bottleneck.
+const MAX_CLIENT_THREADS: usize = 4;
+
+/// A running node. Dropping it stops the node at once, as a crash would.
+#[derive(Debug)]
+pub struct Server {
+    handle: NodeHandle,
+    client_addresses: Vec<SocketAddr>,
+    peer_addresses: Vec<SocketAddr>,
+    actor: tokio::task::JoinHandle<ActorEnd>,
+    stop_actor: Option<oneshot::Sender<()>>,
+    stop_ports: watch::Sender<bool>,
+    ports: JoinSet<()>,
+    /// What runs for as long as the server: the links, and the files for TLS.
+    background: JoinSet<()>,
+    /// The task that makes sure that the cluster knows where this member is. It returns that peer URL.
+    moving: JoinSet<String>,
+    /// Where a peer has reached this member last.
+    reached_at: watch::Receiver<Option<String>>,
+    /// The threads that serve clients, if clients have threads of their own.
+    client_runtime: Option<Runtime>,
+    stop_patience: Duration,
+    /// Where its peers reach it, according to the settings.
+    peer_url: String,
+    directory: Directory,
+}
+
+impl Server {
+    /// Starts a node: recovers its log, opens its ports, links it to its peers.
+    ///
+    /// # Errors
+    /// [`StartError`]: what is wrong, where, and what to do. Nothing is left running.
+    pub fn start(config: ServerConfig) -> BoxFuture<'static, Result<Self, StartError>> {
+        // Boxed, so that the node's tasks are compiled in this crate, and not in the caller's less optimised one.
+        Box::pin(Self::assemble(config))
+    }
+
+    async fn assemble(config: ServerConfig) -> Result<Self, StartError> {
+        let tls = PortsTls::open(&config)?;
+        let mut background = JoinSet::new();
+        if let Some(renewal) = tls.keep_fresh() {
+            background.spawn(renewal);
+        }
+        let audit = open_audit(&config)?;
+        let directory = members_directory(&config, &tls).await?;
+        let OpenDirectory { directory, files, database, log, recovered } = open(&config, directory)?;
+        let meta = directory.meta().expect("the directory has an identity");
+        if let Some(peers) = &tls.peers {
+            peers.set_cluster(meta.cluster_id);
+        }
+        let metrics = open_metrics(&config)?;
+        background.spawn(Arc::clone(&metrics).keep_recent().boxed());
+        let reader = log.reader();
+        let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
+        let client_runtime = client_runtime(config.client_threads);
+        let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
+        let (client_addresses, peer_addresses) = (listeners.client_addresses(), listeners.peer_addresses());
+
+        let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
+        let introduction = OwnIntroduction::new(introduction(&node, &own_address), address::reached_at(meta));
+        let reached_at = introduction.reached_at();
+        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
+        let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
+
+        let (stop_ports, stopping) = watch::channel(false);
+        let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
+        let api = Api::new(handle.clone(), files.clone(), env!("CARGO_PKG_VERSION"))
+            .with_exposure(exposure(&config, &tls))
+            .with_audit(audit.clone())
+            .with_startup_warnings(startup_warnings(&config))
+            .with_neighbours(Arc::new(Neighbours::new(dialer.clone())));
+        api.measure();
+        let raft = RaftService::new(
+            peer_handle.clone(),
+            handle.clone(),
+            introduction.clone(),
+            files.clone(),
+            stopping.clone(),
+        );
+        let raft = with_registry(raft, &config, meta, &dialer, &tls);
+        let ports = member_ports(&config, meta, &api, raft, audit).serve(listeners, &tls, &stopping);
+
+        let silence = Duration::from_millis(config.timings.election_timeout_ms);
+        let supervisor =
+            Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
+        background.spawn(supervisor.measured(metrics).run().boxed());
+        if config.disable_rights {
+            background.spawn(rights::disable(api).map(drop).boxed());
+        }
+        let mut moving = JoinSet::new();
+        moving.spawn(own_address.announce(handle.clone(), dialer));
+        let (stop_actor, stop) = oneshot::channel();
+        // A dropped sender means stop, too.
+        let actor = tokio::spawn(actor.run(stop.map(drop)));
+        info!(node = %config.name, clients = %joined(&client_addresses), peers = %joined(&peer_addresses), "listening");
+        Ok(Self {
+            handle,
+            client_addresses,
+            peer_addresses,
+            actor,
+            stop_actor: Some(stop_actor),
+            stop_ports,
+            ports,
+            background,
+            moving,
+            reached_at,
+            client_runtime,
+            stop_patience: STOP_PATIENCE + silence,
+            peer_url: config.peer_url.to_string(),
+            directory,
+        })
+    }
+
+    /// The handle by which this process reaches the node.
+    pub fn handle(&self) -> &NodeHandle {
+        &self.handle
+    }
+
+    /// The addresses for clients.
+    pub fn client_addresses(&self) -> &[SocketAddr] {
+        &self.client_addresses
+    }
+
+    /// The addresses for peers.
+    pub fn peer_addresses(&self) -> &[SocketAddr] {
+        &self.peer_addresses
+    }
+
+    /// Runs until `stop` completes, then answers what it can, flushes and ends. Ends earlier if the node must
+    /// not go on.
+    pub async fn run(mut self, stop: impl Future<Output = ()>) -> ActorEnd {
+        let mut stop = std::pin::pin!(stop);
+        let end = tokio::select! {
+            () = &mut stop => {
+                info!("shutting down");
+                if let Some(stop_actor) = self.stop_actor.take() {
+                    // An actor that has ended needs no signal.
+                    let _ = stop_actor.send(());
+                }
+                match tokio::time::timeout(self.stop_patience, &mut self.actor).await {
+                    Ok(end) => end,
+                    Err(_) => {
+                        warn!(
+                            "still stopping: the disk has not finished the last flush of the log; another SIGTERM or \
+                             Ctrl-C ends the process at once, and no acknowledged write is lost with it"
+                        );
+                        (&mut self.actor).await
+                    }
+                }
+            }
+            end = &mut self.actor => end,
+            // Without one of these the node would stay up but unreachable, and nothing would report it.
+            () = raise_panics(&mut self.background) => unreachable!("it ends only by a panic"),
+            () = raise_panics(&mut self.ports) => unreachable!("it ends only by a panic"),
+            () = address::remember(&mut self.moving, &mut self.reached_at, &mut self.directory) => {
+                unreachable!("it never ends")
+            }
+        };
+        let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        match &end {
+            ActorEnd::Removed(_) => self.end_standing(Standing::Removed),
+            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.end_standing(Standing::Outdated),
+            ActorEnd::Halted(HaltReason::Displaced(_)) => self.end_standing(Standing::Displaced),
+            ActorEnd::Halted(_) | ActorEnd::ShutDown => {}
+        }
+        if matches!(end, ActorEnd::ShutDown | ActorEnd::Removed(_)) {
+            self.stop_ports.send_replace(true);
+            while self.ports.join_next().await.is_some() {}
+            let metrics = Arc::clone(self.handle.metrics());
+            // A thread of its own: the connection to the collector needs this one.
+            blocking(move || metrics.traces().map(Traces::end)).await;
+        }
+        end
+    }
+
+    /// Records in the directory why its node has stopped for good, so that every later start is refused at once.
+    fn end_standing(&mut self, standing: Standing) {
+        let Some(meta) = self.directory.meta().cloned() else { return };
+        // A displaced node may go on at another address.
+        let peer_url =
+            if standing == Standing::Displaced { Some(self.peer_url.clone()) } else { meta.peer_url.clone() };
+        if let Err(error) = self.directory.update(Meta { standing, peer_url, ..meta }) {
+            warn!(%error, ?standing, "the data directory does not say that it must not be used any more");
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.actor.abort();
+        if let Some(runtime) = self.client_runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Creates the threads that serve clients and observers, or returns `None` if there are none. `threads` is their number,
+/// by default half of the machine's cores.
+///
+/// With threads of their own, clients that list much do not delay heartbeats. On fewer than four cores, handing each
+/// request to another thread costs more than it gains.
+fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let by_default = if cores < 4 { 0 } else { (cores / 2).min(MAX_CLIENT_THREADS) };
+    let threads = threads.unwrap_or(by_default);
+    (threads > 0).then(|| {
+        let mut runtime = tokio::runtime::Builder::new_multi_thread();
+        runtime.worker_threads(threads).thread_name("lograft-clients").enable_all();
+        runtime.build().expect("threads for clients")
+    })
+}
+
+/// Locks the data directory. If it is new, finds out with the other members what it is.
+async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Directory, StartError> {
+    let mut directory = open_directory(config)?;
+    check_backup(&directory)?;
+    let is_new = |meta: &Meta| matches!(meta.standing, Standing::Joining | Standing::Restored);
+    if directory.meta().is_some_and(is_new)
+        && let Err(error) = become_member(config, &mut directory, tls).await
+    {
+        if matches!(&error, StartError::NotAwaited(refused) if !refused.may_be_known) {
+            directory.abandon();
+        }
+        return Err(error);
+    }
+    Ok(directory)
+}
+
+fn open_audit(config: &ServerConfig) -> Result<Option<Arc<Audit>>, StartError> {
+    let Some(path) = &config.audit_log else { return Ok(None) };
+    let audit = Audit::open(path, config.audit_log_required);
+    Ok(Some(Arc::new(audit.map_err(|source| StartError::AuditLog { path: path.clone(), source })?)))
+}
+
+fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
+    let traces = config.otlp_endpoint.as_ref().map(|collector| {
+        // The runtime in which the exporter is built carries its connection.
+        let exporter = SpanExporter::builder().with_tonic().with_endpoint(collector.to_string()).build();
+        exporter
+            .map(|exporter| Traces::new(exporter, &config.name))
+            .map_err(|error| StartError::Collector { url: collector.to_string(), why: error.to_string() })
+    });
+    Ok(Arc::new(
+        Metrics::new(config.slow_request, crate::observe::methods()).with_traces(traces.transpose()?),
+    ))
+}
+
+/// Logs and returns the settings that are unsafe for as long as this process runs.
+fn startup_warnings(config: &ServerConfig) -> Vec<String> {
+    let disables_auth = config.disable_rights.then(|| {
+        "started with --disable-rights: every start with this flag disables authentication in the whole cluster; enable \
+         authentication, then restart this node without the flag"
+            .to_owned()
+    });
+    let warnings: Vec<_> = disables_auth.into_iter().chain(in_memory_warning(&config.data_dir)).collect();
+    for warning in &warnings {
+        warn!("{warning}");
+    }
+    warnings
+}
+
+/// How the node is reached. Logs what an operator should know about that.
+fn exposure(config: &ServerConfig, tls: &PortsTls) -> Exposure {
+    let exposure = Exposure::default()
+        .with(Audience::Clients.as_str(), &config.listen_client_urls, tls.clients.clone())
+        .with(Audience::Peers.as_str(), &config.listen_peer_urls, tls.peers.clone());
+    for warning in exposure.warnings() {
+        warn!("{warning}");
+    }
+    exposure
+}
+
+/// Lets the service for peers ask others about those whom it does not know.
+fn with_registry(
+    raft: RaftService,
+    config: &ServerConfig,
+    meta: &Meta,
+    dialer: &Dialer,
+    tls: &PortsTls,
+) -> RaftService {
+    let listed = config.others().into_iter().map(|(name, _)| {
+        let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
+        Listed { name, member_at }
+    });
+    let raft = raft.asking(dialer.clone(), listed.collect());
+    let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
+    match directory::probation_left(meta) {
+        Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
+        None => raft,
+    }
+}
+
+/// What a member serves on its ports.
+fn member_ports(
+    config: &ServerConfig,
+    meta: &Meta,
+    api: &Api,
+    raft: RaftService,
+    audit: Option<Arc<Audit>>,
+) -> Ports {
+    let peers =
+        peer_router(NodeHandle::clone(api.handle()), Gate::new(raft.reporting(Arc::new(api.clone()))));
+    let mut ports = Ports::new(config, observer_router(api.clone()), client_router(api.clone()), peers);
+    let clients = ports.clients.calling(api.clone()).measured(api.handle().metrics()).audited(audit);
+    ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);
+    ports
+}
+
+/// Starts the thread of the log. Returns what it reports, too, beginning with how the log was opened.
+fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Receiver<LogReport>) {
+    let (reports, log_reports) = watch::channel(LogReport::of(&log));
+    let log = LogThread::spawn(log, move |report| {
+        let (append, flush) = report.took;
+        if !flush.is_zero() {
+            metrics.took(Stage::Append, append);
+            metrics.took(Stage::Flush, flush);
+        }
+        reports.send_replace(report);
+    });
+    (log, log_reports)
+}
+
+fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
+    let ticks = |ms: u64| u32::try_from(ms.div_ceil(TICK_MS)).expect("checked with the configuration");
+    let limits = config.limits;
+    let Timings { heartbeat_interval_ms, election_timeout_ms } = config.timings;
+    NodeConfig {
+        identity: meta.identity(),
+        incarnation: meta.incarnation,
+        added_index: meta.added_index,
+        name: meta.name.clone(),
+        client_urls: client_urls(config),
+        is_restored: meta.restored_from.is_some(),
+        started_us: today().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
+        listed_peers: address::listed_peers(config, meta),
+        peers_are_proved: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
+        has_peer_tls: config.peer_tls.is_some(),
+        feature_level: config.feature_level,
+        limits,
+        raft: raft::Config {
+            election_timeout_ticks: ticks(election_timeout_ms),
+            heartbeat_ticks: ticks(heartbeat_interval_ms),
+            max_append_bytes: limits.max_append_bytes,
+            max_append_entries: limits.max_append_entries,
+            max_inflight_messages: limits.max_inflight_messages,
+            max_inflight_bytes: limits.max_inflight_bytes,
+            ..raft::Config::new(meta.node_id)
+        },
+        tick_ms: TICK_MS,
+        seed: rand::random(),
+    }
+}
+
+/// What a node says about itself to others.
+fn introduction(node: &NodeConfig, own_address: &OwnAddress) -> Introduction {
+    Introduction {
+        name: node.name.clone(),
+        client_urls: node.client_urls.clone(),
+        peer_urls: own_address.peer_urls.clone(),
+        feature_level: node.feature_level,
+        incarnation: node.incarnation,
+        added_index: node.added_index,
+        run_id: own_address.run_id,
+        has_peer_tls: node.has_peer_tls,
+    }
+}
+
+fn client_urls(config: &ServerConfig) -> Vec<String> {
+    config.advertise_client_urls.iter().map(HttpUrl::to_string).collect()
+}
+
+fn joined(addresses: &[SocketAddr]) -> String {
+    let each: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
+    each.join(",")
+}
+
+/// Waits for a task to panic, and panics with it.
+async fn raise_panics(tasks: &mut JoinSet<()>) {
+    while let Some(ended) = tasks.join_next().await {
+        if let Err(error) = ended
+            && error.is_panic()
+        {
+            std::panic::resume_unwind(error.into_panic());
+        }
+    }
+    std::future::pending().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    #[should_panic(expected = "the link is broken")]
+    async fn pitfall_54_a_task_that_panics_takes_the_node_down() {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(async {});
+        tasks.spawn(async { panic!("the link is broken") });
+        let bound = Duration::from_secs(20);
+        let _ = tokio::time::timeout(bound, raise_panics(&mut tasks)).await;
+    }
+}

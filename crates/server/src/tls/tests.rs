@@ -1,0 +1,395 @@
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use lograft_client::{Client, Error, Options, TlsFiles, v1};
+use lograft_node::limits::Limits;
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, SanType};
+use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+mod renewal;
+
+use super::*;
+use crate::scripted_node;
+use lograft::cli::authority::{Authority, Folders, Pair, alternative_names, params, provide};
+
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const HERE: &str = "127.0.0.1";
+
+/// An authority with a directory for its files.
+struct Ca {
+    authority: Authority,
+    dir: TempDir,
+}
+
+impl Ca {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self { authority: Authority::create(dir.path(), YEAR).unwrap(), dir }
+    }
+
+    /// With the certificate of a node that clients reach at this host.
+    fn with_node(host: &str) -> Self {
+        let ca = Self::new();
+        ca.authority.issue_node("node", &[host.to_owned()], YEAR).unwrap();
+        ca
+    }
+
+    fn cert(&self) -> PathBuf {
+        Authority::files(self.dir.path()).cert
+    }
+
+    fn of_port(&self, name: &str, trusted: Option<&Self>) -> PortTls {
+        let Pair { cert, key } = Pair::at(self.dir.path(), name);
+        PortTls { cert, key, trusted_ca: trusted.map(Self::cert) }
+    }
+
+    /// The files of a client that trusts this authority.
+    fn of_client(&self, own: Option<(&Self, &str)>) -> TlsFiles {
+        let own = own.map(|(authority, name)| Pair::at(authority.dir.path(), name));
+        let (cert, key) = own.map(|Pair { cert, key }| (cert, key)).unzip();
+        TlsFiles { cacert: Some(self.cert()), cert, key }
+    }
+}
+
+/// Opens the files of a port about whose clients nothing is known.
+fn load_port(files: PortTls) -> Result<Tls, String> {
+    Tls::open(files, Verifier::Clients { hosts: Vec::new(), ca_files: Vec::new() })
+}
+
+async fn open(files: PortTls) -> (scripted_node::Port, Arc<Tls>) {
+    let tls = Arc::new(load_port(files).unwrap());
+    (scripted_node::Port::open_tls(Arc::clone(&tls)).await, tls)
+}
+
+async fn get(endpoint: String, tls: TlsFiles) -> Result<(), Error> {
+    let client = Client::new(&Options { endpoints: vec![endpoint], tls, ..Options::default() })?;
+    client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.map(drop)
+}
+
+#[track_caller]
+fn assert_says(result: Result<(), Error>, words: &str) {
+    let error = result.expect_err("it must fail").to_string();
+    assert!(error.contains(words), "{error:?} does not say {words:?}");
+}
+
+#[tokio::test]
+async fn a_client_trusts_the_authority_that_it_was_given_and_no_other() {
+    let ours = Ca::with_node(HERE);
+    let (port, _) = open(ours.of_port("node", None)).await;
+    let endpoint = || format!("https://{}", port.address);
+    get(endpoint(), ours.of_client(None)).await.unwrap();
+    assert_says(get(endpoint(), Ca::new().of_client(None)).await, "an authority that is not trusted");
+    assert_says(get(endpoint(), TlsFiles::default()).await, "--cacert");
+    let other = Ca::new();
+    let mut elsewhere = params("node", YEAR);
+    elsewhere.subject_alt_names = vec![SanType::DnsName("other.example".try_into().unwrap())];
+    other.authority.issue("node", elsewhere).unwrap();
+    let (port, _) = open(other.of_port("node", None)).await;
+    let elsewhere = get(format!("https://{}", port.address), other.of_client(None)).await;
+    assert_says(elsewhere, "not valid for name");
+}
+
+#[tokio::test]
+async fn a_port_that_asks_for_certificates_takes_only_valid_ones_of_its_authority() {
+    let (ours, clients, strangers) = (Ca::with_node(HERE), Ca::new(), Ca::new());
+    clients.authority.issue_client("ann", YEAR).unwrap();
+    strangers.authority.issue_client("eve", YEAR).unwrap();
+    let mut expired = params("old", YEAR);
+    expired.not_after = (today() - Duration::from_secs(60)).into();
+    expired.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    clients.authority.issue("old", expired).unwrap();
+    let mut server = params("server", YEAR);
+    server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    clients.authority.issue("server", server).unwrap();
+    let (port, _) = open(ours.of_port("node", Some(&clients))).await;
+    let endpoint = || format!("https://{}", port.address);
+    get(endpoint(), ours.of_client(Some((&clients, "ann")))).await.unwrap();
+    let alone = params("alone", YEAR);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let Pair { cert: own, key: of_own } = Pair::at(clients.dir.path(), "alone");
+    std::fs::write(own, alone.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(of_own, key.serialize_pem()).unwrap();
+    let refused = [None, Some((&strangers, "eve")), Some((&clients, "alone"))];
+    for refused in refused {
+        assert_says(get(endpoint(), ours.of_client(refused)).await, "another certificate (--cert, --key)");
+    }
+    assert_says(get(endpoint(), ours.of_client(Some((&clients, "server")))).await, "extended key usage");
+    // The client looks at its own file, if it knows the authority.
+    let old = TlsFiles { cacert: Some(both(&ours, &clients)), ..ours.of_client(Some((&clients, "old"))) };
+    assert_says(get(endpoint(), old).await, "old.crt (--cert) has expired");
+    assert_eq!(port.script.seen().len(), 1);
+}
+
+/// A file with the certificates of two authorities.
+fn both(one: &Ca, other: &Ca) -> PathBuf {
+    let path = one.dir.path().join("both.crt");
+    let read = |ca: &Ca| std::fs::read_to_string(ca.cert()).unwrap();
+    std::fs::write(&path, read(one) + &read(other)).unwrap();
+    path
+}
+
+#[tokio::test]
+async fn whoever_mixes_up_http_and_https_is_told() {
+    let ours = Ca::with_node(HERE);
+    let (port, _) = open(ours.of_port("node", None)).await;
+    let plain = scripted_node::Port::open(Limits::default()).await;
+    assert_says(
+        get(port.address.to_string(), TlsFiles::default()).await,
+        "this port speaks TLS: use https://",
+    );
+    let to_plain = get(format!("https://{}", plain.address), ours.of_client(None)).await;
+    assert_says(to_plain, "the port does not speak TLS: use http://");
+    assert_says(get(plain.address.to_string(), ours.of_client(None)).await, "no endpoint with https://");
+}
+
+#[tokio::test]
+async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
+    let (old, new) = (Ca::with_node(HERE), Ca::with_node(HERE));
+    let (port, tls) = open(old.of_port("node", None)).await;
+    let endpoint = || format!("https://{}", port.address);
+    let options = Options { endpoints: vec![endpoint()], tls: old.of_client(None), ..Options::default() };
+    let connected = Client::new(&options).unwrap();
+    let read = async || connected.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await;
+    read().await.unwrap();
+    let files = Pair::at(old.dir.path(), "node");
+    std::fs::write(&files.key, "no key").unwrap();
+    tls.refresh(false);
+    get(endpoint(), old.of_client(None)).await.unwrap();
+    let better = Pair::at(new.dir.path(), "node");
+    std::fs::copy(better.cert, files.cert).unwrap();
+    std::fs::copy(better.key, files.key).unwrap();
+    tls.refresh(false);
+    get(endpoint(), new.of_client(None)).await.unwrap();
+    assert_says(get(endpoint(), old.of_client(None)).await, "an authority that is not trusted");
+    read().await.expect("the connection from before goes on");
+}
+
+#[test]
+fn files_that_cannot_be_used_are_named() {
+    let (ours, other) = (Ca::with_node("h"), Ca::with_node("h"));
+    let fails = |files: PortTls, words: &[&str]| {
+        let error = load_port(files).unwrap_err();
+        assert!(words.iter().all(|word| error.contains(word)), "{error:?} does not say {words:?}");
+    };
+    let good = || ours.of_port("node", None);
+    let another = other.of_port("node", None);
+    fails(PortTls { key: another.key, ..good() }, &["node.key is not the key of", "node.crt"]);
+    fails(PortTls { cert: ours.dir.path().join("nowhere"), ..good() }, &["nowhere"]);
+    fails(PortTls { trusted_ca: Some(good().key), ..good() }, &["node.key", "no certificate"]);
+    let empty = ours.dir.path().join("empty.crt");
+    std::fs::write(&empty, "").unwrap();
+    fails(PortTls { trusted_ca: Some(empty), ..good() }, &["empty.crt", "no certificate"]);
+    fails(PortTls { cert: ours.dir.path().to_owned(), ..good() }, &["Is a directory"]);
+}
+
+/// One node connects to another one. Returns what each side says: the first, whom it looks for and does not find; the
+/// second, whether the certificate that it sees is of `n1`.
+async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, Option<bool>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (from, to) = (load_port(from).unwrap(), load_port(to).unwrap());
+    let accepting = async {
+        let (stream, _) = listener.accept().await.unwrap();
+        match to.accept(Box::new(stream)).await {
+            Ok(AcceptedStream::Tls(mut stream, shown)) => {
+                // The other side may have gone.
+                let _ = stream.write_all(b"!").await;
+                shown.map(|shown| shown.certificate.is_of("n1", Some(ClusterId::new(7))))
+            }
+            Ok(AcceptedStream::Plain(_)) => panic!("it speaks TLS"),
+            Err(_) => None,
+        }
+    };
+    let connecting = async {
+        let stream = TcpStream::connect(address).await.unwrap();
+        let stream = from.connect(Box::new(stream), wanted, Some(ClusterId::new(7))).await;
+        let mut stream = stream.map_err(|error| error.to_string())?;
+        stream.read_exact(&mut [0]).await.map(drop).map_err(|error| error.to_string())
+    };
+    tokio::join!(connecting, accepting)
+}
+
+#[tokio::test]
+async fn nodes_know_each_other_by_name() {
+    let (ca, strangers) = (Ca::new(), Ca::new());
+    for name in ["n1", "n2", "n3"] {
+        // No node is reached here.
+        ca.authority.issue_node(name, &["elsewhere.example".to_owned()], YEAR).unwrap();
+    }
+    strangers.authority.issue_node("n1", &[], YEAR).unwrap();
+    ca.authority.issue_client("ann", YEAR).unwrap();
+    let of = |name: &str| ca.of_port(name, Some(&ca));
+    assert_eq!(meet(of("n1"), of("n2"), "n2").await, (Ok(()), Some(true)));
+    assert_eq!(meet(of("n3"), of("n2"), "n2").await, (Ok(()), Some(false)), "another member's certificate");
+    let (elsewhere, _) = meet(of("n1"), of("n3"), "n2").await;
+    assert_eq!(
+        elsewhere.unwrap_err(),
+        "the certificate there is of n3, localhost, elsewhere.example, and not of n2"
+    );
+    let (client_there, _) = meet(of("n1"), of("ann"), "ann").await;
+    assert!(client_there.is_err(), "a client's certificate is not good for a node");
+    let (unknown, seen) = meet(strangers.of_port("n1", Some(&ca)), of("n2"), "n2").await;
+    assert!(unknown.is_err() && seen.is_none(), "{unknown:?}, {seen:?}");
+}
+
+fn certificate(params: &CertificateParams) -> Certificate {
+    let key = rcgen::KeyPair::generate().unwrap();
+    Certificate::read(params.self_signed(&key).unwrap().der()).unwrap()
+}
+
+#[test]
+fn a_renewed_certificate_keeps_the_names_of_the_old_one() {
+    let ca = Ca::with_node("db.example");
+    let hosts = ["10.0.0.7", "fd00::7"].map(str::to_owned);
+    ca.authority.issue_node("node", &hosts, YEAR).unwrap();
+    ca.authority.issue_node("node", &[], YEAR).unwrap();
+    let names = alternative_names(&Pair::at(ca.dir.path(), "node").cert).unwrap();
+    let dns = ["node", "localhost", "db.example"].map(|name| SanType::DnsName(name.try_into().unwrap()));
+    let ip = ["127.0.0.1", "::1", "10.0.0.7", "fd00::7"].map(|ip| SanType::IpAddress(ip.parse().unwrap()));
+    assert!(dns.iter().chain(&ip).all(|name| names.contains(name)), "{names:?}");
+    assert_eq!(names.len(), dns.len() + ip.len(), "each once: {names:?}");
+}
+
+#[test]
+fn a_certificate_in_a_folder_is_renewed_there_and_keeps_its_names() {
+    let dir = tempfile::tempdir().unwrap();
+    Folders::provide(dir.path(), &["n1".to_owned()], &["db.example".to_owned()]).unwrap();
+    let folders = Folders::find(dir.path()).unwrap();
+    let renewed = folders.issue_node("n1", &[], YEAR).unwrap();
+    assert_eq!(renewed, Pair::at(&dir.path().join("n1"), "n1"));
+    let host = SanType::DnsName("db.example".try_into().unwrap());
+    assert!(alternative_names(&renewed.cert).unwrap().contains(&host));
+    let ann = folders.issue_client("ann", YEAR).unwrap();
+    assert_eq!(ann, Pair::at(&dir.path().join("ann"), "ann"));
+    folders.issue_client("n1", YEAR).expect_err("the folder is the node's");
+    folders.issue_node("ann", &[], YEAR).expect_err("the folder is the client's");
+    std::fs::remove_file(Authority::files(&dir.path().join("clients")).key).unwrap();
+    let error = Folders::find(dir.path()).unwrap().issue_client("bob", YEAR).unwrap_err();
+    assert!(error.contains("clients/ca.key is missing"), "{error}");
+}
+
+#[test]
+fn a_key_is_never_replaced_by_one_of_another_kind() {
+    let ca = Ca::with_node(HERE);
+    let (dir, authority) = (ca.dir.path(), &ca.authority);
+    authority.issue_client("ann", YEAR).unwrap();
+    std::fs::copy(ca.cert(), dir.join("clients.crt")).unwrap();
+    std::fs::write(dir.join("lone.key"), "a key").unwrap();
+    let contents = || {
+        let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (std::fs::read(&path).unwrap(), path)).collect::<BTreeSet<_>>()
+    };
+    let before = contents();
+    for (error, words) in [
+        (authority.issue_client("node", YEAR).unwrap_err(), "belongs to a node"),
+        (authority.issue_node("ann", &[], YEAR).unwrap_err(), "belongs to a client"),
+        (authority.issue_client("clients", YEAR).unwrap_err(), "belongs to a CA"),
+        (authority.issue_node("ca", &[], YEAR).unwrap_err(), "belongs to a CA"),
+        (authority.issue_client("lone", YEAR).unwrap_err(), "without a certificate"),
+        (provide(dir, ["node", "ann"], &[]).unwrap_err(), "belongs to a client"),
+        (provide(dir, ["node", "admin"], &[]).unwrap_err(), "the name of the client"),
+    ] {
+        assert!(error.contains(words), "{error:?} does not say {words:?}");
+    }
+    assert_eq!(contents(), before);
+    authority.issue_client("ann", YEAR).expect("a renewal");
+}
+
+#[test]
+fn an_authority_signs_only_with_the_key_of_its_own_certificate() {
+    let (old, new) = (Ca::new(), Ca::new());
+    let both = [&new, &old].map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).concat();
+    std::fs::write(old.cert(), both).unwrap();
+    Authority::open(old.dir.path()).expect("while one replaces the other, the file has both");
+    std::fs::copy(new.cert(), old.cert()).unwrap();
+    let error = Authority::open(old.dir.path()).unwrap_err();
+    assert!(error.contains("does not belong to a certificate in"), "{error}");
+}
+
+#[test]
+fn a_uri_names_a_member_of_one_cluster() {
+    let mut params = params("whoever", YEAR);
+    let cluster = ClusterId::new(0xab);
+    params.subject_alt_names = vec![SanType::URI(format!("lograft://{cluster}/n1").try_into().unwrap())];
+    let shown = certificate(&params);
+    assert!(shown.is_of("n1", Some(cluster)) && shown.is_of("n1", None));
+    assert!(!shown.is_of("n1", Some(ClusterId::new(1))) && !shown.is_of("n2", Some(cluster)));
+    params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
+    assert!(!certificate(&params).is_of("n1", Some(ClusterId::new(1))), "the URI binds it");
+    assert!(
+        !certificate(&lograft::cli::authority::params("n1", YEAR)).is_of("n1", None),
+        "the common name is for people"
+    );
+}
+
+#[test]
+fn a_certificate_that_expires_soon_is_reported() {
+    assert_eq!(expiry_warning("the", today() + YEAR), None);
+    assert!(expiry_warning("the", today() + 12 * DAY + DAY / 2).unwrap().contains("in 12 days"));
+    assert!(expiry_warning("the", today() - DAY).unwrap().contains("has expired"));
+}
+
+#[test]
+fn a_key_that_everybody_can_read_is_reported_until_that_ends() {
+    let ca = Ca::with_node(HERE);
+    let files = ca.of_port("node", None);
+    let allow = |mode| std::fs::set_permissions(&files.key, Permissions::from_mode(mode)).unwrap();
+    // A group may be meant to read it: that of a pod, for example.
+    allow(0o640);
+    let tls = load_port(files.clone()).unwrap();
+    assert!(tls.warnings().is_empty(), "{:?}", tls.warnings());
+    allow(0o644);
+    tls.refresh(false);
+    let warnings = tls.warnings();
+    assert!(warnings.len() == 1 && warnings[0].contains("node.key"), "{warnings:?}");
+    allow(0o600);
+    tls.refresh(false);
+    assert!(tls.warnings().is_empty(), "{:?}", tls.warnings());
+}
+
+/// What a node has seen of a client with this certificate.
+async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let client = load_port(client).unwrap();
+    let accepting = async { port.accept(Box::new(listener.accept().await.unwrap().0)).await };
+    let (accepted, _connected) = tokio::join!(accepting, client.connect(Box::new(stream), "node", None));
+    let Ok(AcceptedStream::Tls(_, Some(shown))) = accepted else { panic!("it has a good certificate") };
+    shown
+}
+
+#[tokio::test]
+async fn a_certificate_counts_until_it_expires_or_its_authority_is_withdrawn() {
+    let (ca, next) = (Ca::with_node(HERE), Ca::new());
+    let mut short = params("short", YEAR);
+    short.not_after = (today() + Duration::from_secs(4)).into();
+    ca.authority.issue("short", short).unwrap();
+    ca.authority.issue_client("ann", YEAR).unwrap();
+    let trusted = ca.dir.path().join("trusted.crt");
+    std::fs::copy(ca.cert(), &trusted).unwrap();
+    let files = PortTls { trusted_ca: Some(trusted.clone()), ..ca.of_port("node", None) };
+    let port = Arc::new(load_port(files).unwrap());
+    let begun = Instant::now();
+    let expires = Arc::clone(&port).distrusts(shown(&port, ca.of_port("short", Some(&ca))).await);
+    tokio::time::timeout(Duration::from_secs(20), expires).await.expect("it expires");
+    assert!(begun.elapsed() < Duration::from_secs(15), "and no later");
+
+    // One that nobody needs may have expired long ago.
+    let mut spare = params("spare", YEAR);
+    spare.not_after = (today() - Duration::from_secs(60)).into();
+    let spare = spare.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    let cert = Pair::at(ca.dir.path(), "ann").cert;
+    let own = std::fs::read_to_string(&cert).unwrap();
+    std::fs::write(&cert, own + &spare).unwrap();
+    let mut counts = Box::pin(Arc::clone(&port).distrusts(shown(&port, ca.of_port("ann", Some(&ca))).await));
+    let texts = [&ca, &next].map(|ca| std::fs::read_to_string(ca.cert()).unwrap());
+    for (authorities, ends) in [(texts.concat(), false), (texts[1].clone(), true)] {
+        std::fs::write(&trusted, authorities).unwrap();
+        port.refresh(false);
+        let ended = tokio::time::timeout(VERIFIED_WITHIN + Duration::from_secs(2), &mut counts).await;
+        assert_eq!(ended.is_ok(), ends, "its authority is still among them: {}", !ends);
+    }
+}

@@ -1,0 +1,174 @@
+//! Checks a node's own certificate as the other side of a connection would.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use lograft_net::tls::{self, EXPIRED};
+use lograft_types::ClusterId;
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{Error, RootCertStore};
+
+use super::certificate::date;
+use super::{Credentials, today};
+
+/// Who verifies the certificate of a port.
+#[derive(Debug)]
+pub(crate) enum Verifier {
+    /// Clients. The node does not know which CAs they trust, or which names they use, and goes by its own settings.
+    Clients {
+        /// The hosts that the node advertises.
+        hosts: Vec<String>,
+        /// All CA files of the node.
+        ca_files: Vec<PathBuf>,
+    },
+    /// The other members, which trust the same CAs as this node.
+    Peers {
+        /// The name of this member.
+        member: String,
+        /// Empty while the node is bootstrapping.
+        cluster: OnceLock<ClusterId>,
+    },
+}
+
+/// A check that a certificate can fail.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Check {
+    NotAfter,
+    NotBefore,
+    IntermediateValidity,
+    IsLeaf,
+    ServerAuth,
+    ClientAuth,
+    Name(String),
+}
+
+/// The checks that a certificate fails, each with an explanation.
+type Defects = BTreeMap<Check, String>;
+
+impl Verifier {
+    /// Why `new` must not replace `old`: it fails a check that `old` passes.
+    ///
+    /// A check that both fail does not count. Either the real verifiers are configured differently from this node, or there is
+    /// nothing to lose. For the same reason, anything may replace an expired certificate.
+    pub(super) fn regression(&self, old: &Credentials, new: &Credentials) -> Option<String> {
+        let (old_roots, new_roots) = match self {
+            Self::Peers { .. } => (old.authorities.clone(), new.authorities.clone()),
+            Self::Clients { ca_files, .. } => {
+                // Both against today's files: withdrawing a CA for client certificates must always take effect.
+                let stores = ca_files.iter().filter_map(|file| tls::authorities(file).ok());
+                let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
+                (Some(Arc::clone(&roots)), Some(roots))
+            }
+        };
+        let (before, mut after) = (self.defects(old), self.defects(new));
+        after.retain(|check, _| !before.contains_key(check));
+        let mut reasons: Vec<_> = after.into_values().collect();
+        if reasons.is_empty() && self.chain_defect(old, old_roots).is_none() {
+            reasons.extend(self.chain_defect(new, new_roots));
+        }
+        (!reasons.is_empty() && !before.contains_key(&Check::NotAfter)).then(|| reasons.join("; "))
+    }
+
+    /// Why the certificate in use is certain to be refused. Expiry has a warning of its own.
+    pub(super) fn certain_defects(&self, current: &Credentials) -> Vec<String> {
+        let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
+        // The library stops at the first defect, and would only repeat one that is known already.
+        let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
+        let chain = self.chain_defect(current, current.authorities.clone().filter(|_| checks_chain));
+        defects.retain(|check, _| match check {
+            Check::NotAfter | Check::IntermediateValidity => false,
+            Check::Name(_) => is_peer,
+            Check::NotBefore | Check::IsLeaf | Check::ServerAuth | Check::ClientAuth => true,
+        });
+        defects.into_values().chain(chain).collect()
+    }
+
+    /// Why the chain does not verify; `None` also if there are no CAs to verify it against.
+    fn chain_defect(&self, credentials: &Credentials, roots: Option<Arc<RootCertStore>>) -> Option<String> {
+        let (roots, chain) = (roots.filter(|roots| !roots.is_empty())?, &credentials.chain);
+        let verified = verify_server(&roots, chain).and_then(|()| match self {
+            Self::Peers { .. } => verify_client(&roots, chain),
+            Self::Clients { .. } => Ok(()),
+        });
+        verified.err().as_ref().map(tls::explain)
+    }
+
+    /// The defects that show without verifying a signature.
+    fn defects(&self, credentials: &Credentials) -> Defects {
+        let (own, now, is_peer) = (credentials.own(), today(), matches!(self, Self::Peers { .. }));
+        let mut defects = Defects::new();
+        let mut require = |check, holds: bool, defect: &str| {
+            if !holds {
+                defects.insert(check, defect.to_owned());
+            }
+        };
+        require(Check::NotAfter, now <= own.expires(), &format!("the {EXPIRED} ({})", date(own.expires())));
+        let early = format!("the certificate is not valid before {}", date(own.not_before));
+        require(Check::NotBefore, own.not_before <= now, &early);
+        let mut issuers =
+            credentials.parsed[1..].iter().filter(|other| other.subject == own.issuer).peekable();
+        let is_valid = issuers.peek().is_none()
+            || issuers.any(|issuer| (issuer.not_before..=issuer.expires()).contains(&now));
+        require(
+            Check::IntermediateValidity,
+            is_valid,
+            "its intermediate certificate is expired or not valid yet",
+        );
+        require(Check::IsLeaf, !own.is_ca, tls::CA_AS_LEAF);
+        require(
+            Check::ServerAuth,
+            own.is_of_server,
+            "the certificate lacks the extended key usage serverAuth",
+        );
+        let no_client = "the certificate lacks the extended key usage clientAuth, which peers require";
+        require(Check::ClientAuth, !is_peer || own.is_of_client, no_client);
+        match self {
+            Self::Peers { member, cluster } => {
+                let cluster = cluster.get().copied();
+                if !own.names(member, cluster) {
+                    let defect = format!(
+                        "the certificate is for {own}, not for {member}{}",
+                        own.advice(member, cluster)
+                    );
+                    defects.insert(Check::Name(member.clone()), defect);
+                }
+            }
+            Self::Clients { hosts, .. } => {
+                for host in hosts.iter().filter(|host| !is_valid_for(&credentials.chain[0], host)) {
+                    let defect = format!("the certificate is not valid for the advertised host {host}");
+                    defects.insert(Check::Name(host.clone()), defect);
+                }
+            }
+        }
+        defects
+    }
+}
+
+fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
+    let (Ok(leaf), Ok(host)) = (ParsedCertificate::try_from(leaf), ServerName::try_from(host)) else {
+        return false;
+    };
+    verify_server_name(&leaf, &host).is_ok()
+}
+
+/// Verifies a server's chain, whatever its names are.
+fn verify_server(roots: &RootCertStore, chain: &[CertificateDer<'static>]) -> Result<(), Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (leaf, algorithms) =
+        (ParsedCertificate::try_from(leaf)?, tls::provider().signature_verification_algorithms);
+    verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, UnixTime::now(), algorithms.all)
+}
+
+/// Verifies a client's chain. `roots` must not be empty.
+pub(super) fn verify_client(
+    roots: &Arc<RootCertStore>,
+    chain: &[CertificateDer<'static>],
+) -> Result<(), Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), tls::provider());
+    let verifier = verifier.build().expect("a CA file has at least one certificate");
+    verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map(drop)
+}

@@ -1,0 +1,158 @@
+//! The arguments that many verbs take.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::builder::OsStringValueParser;
+use clap::{Args, ValueEnum};
+use lograft_client::{HttpUrl, TlsFiles};
+use lograft_config::parse_duration;
+use lograft_types::file;
+
+use super::exit::{Code, Failure};
+
+pub const EXIT_CODES: &str = "\
+Exit codes:
+  0    success (a missing key is no error: it prints nothing)
+  1    failure; stderr says why, and whether the outcome of a write is unknown
+  2    no endpoint accepted a connection
+  3    invalid input (a key too long, a file that cannot be read, not a data directory)
+  4    `get --fail`: there is no such key
+  5    interrupted; or an endpoint does not respond (`status`) or is unhealthy (`health`)
+  6    `serve`: the node was removed from its cluster, or its data directory is an
+       older copy; do not start it again
+  7    `lock` or `elect`: others were first until --command-timeout was over
+  128  bad arguments or configuration";
+
+/// Where the client verbs connect to, and how they print.
+#[derive(Clone, Debug, Args)]
+pub struct ClientArgs {
+    /// Where the nodes listen for clients; if one cannot be reached or is slow, the next is tried
+    #[arg(
+        long,
+        value_name = "HOST:PORT,…",
+        env = "LOGRAFT_ENDPOINTS",
+        value_parser = Endpoints::parse,
+        default_value = DEFAULT_ENDPOINT
+    )]
+    pub endpoints: Endpoints,
+    /// For https:// endpoints: the certificates of the authorities to trust, in PEM
+    #[arg(long, value_name = "FILE", env = "LOGRAFT_CACERT", value_parser = OsStringValueParser::new())]
+    pub cacert: Option<OsString>,
+    /// The certificate to show to nodes that ask for one, in PEM
+    #[arg(long = "cert", value_name = "FILE", env = "LOGRAFT_CERT", value_parser = OsStringValueParser::new())]
+    pub own_cert: Option<OsString>,
+    /// The key of that certificate, in PEM
+    #[arg(long = "key", value_name = "FILE", env = "LOGRAFT_KEY", value_parser = OsStringValueParser::new())]
+    pub own_key: Option<OsString>,
+    /// The file with the token that names the user; absent: LOGRAFT_TOKEN, if it is set
+    #[arg(long, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    /// Send the token over http:// to other machines, too: only if something else encrypts the connection
+    #[arg(long)]
+    pub insecure_token: bool,
+    /// How to print
+    #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
+    pub write_out: Format,
+    /// How long to wait for the response [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    pub command_timeout: Option<Duration>,
+    /// How long each endpoint may take to accept a connection, and then to complete the handshake
+    #[arg(long, value_name = "DURATION", value_parser = patience, default_value = "2s")]
+    pub dial_timeout: Duration,
+}
+
+impl ClientArgs {
+    /// How long to wait for the response to a request.
+    pub fn patience(&self) -> Duration {
+        self.command_timeout.unwrap_or(DEFAULT_PATIENCE)
+    }
+
+    /// The token, if there is one. It is no flag, because everybody on a machine can read those.
+    pub fn token(&self) -> Result<Option<String>, String> {
+        let text = match &self.token_file {
+            Some(path) => {
+                let read = file::read_to_string(path);
+                read.map_err(|error| format!("cannot read {}: {error}", path.display()))?
+            }
+            None => std::env::var("LOGRAFT_TOKEN").unwrap_or_default(),
+        };
+        Ok(Some(text.trim().to_owned()).filter(|token| !token.is_empty()))
+    }
+
+    /// The files for TLS. An empty variable means that nothing is set.
+    pub fn tls(&self) -> TlsFiles {
+        let path =
+            |given: &Option<OsString>| given.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
+        TlsFiles { cacert: path(&self.cacert), cert: path(&self.own_cert), key: path(&self.own_key) }
+    }
+}
+
+/// Rejects a path argument that is, or lies below, a dangling symbolic link.
+pub fn check_symlinks(path: &Path) -> Result<(), Failure> {
+    file::check_symlinks(path).map_err(|error| Failure::new(Code::InvalidInput, error.to_string()))
+}
+
+const DEFAULT_PATIENCE: Duration = Duration::from_secs(5);
+
+const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
+
+/// Where the client verbs connect to.
+#[derive(Clone, Debug)]
+pub struct Endpoints(Vec<HttpUrl>);
+
+impl Endpoints {
+    /// Reads a comma-separated list; a trailing comma is allowed. The list may be empty: see [`Self::urls`].
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
+        items.map(HttpUrl::parse_endpoint).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Whether the list names no endpoint.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The endpoints, at least one: an empty variable means the default, as if it were not set.
+    pub fn urls(&self) -> Vec<HttpUrl> {
+        match self.0.as_slice() {
+            [] => vec![HttpUrl::parse_endpoint(DEFAULT_ENDPOINT).expect("the default is an endpoint")],
+            urls => urls.to_vec(),
+        }
+    }
+}
+
+fn patience(text: &str) -> Result<Duration, String> {
+    // A day is longer than anybody waits for one command, and far below where timers overflow.
+    parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
+}
+
+/// How to print.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Bare lines
+    Simple,
+    /// One JSON document
+    Json,
+    /// A table for people
+    Table,
+}
+
+#[derive(Debug, Args)]
+pub struct MoveLeaderArgs {
+    /// The name or id of the member that is to lead; absent: the one that is most up to date
+    #[arg(value_name = "MEMBER", default_value = "", hide_default_value = true)]
+    pub to: String,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct StatusArgs {
+    /// Ask an endpoint for the members of the cluster, then each of them
+    #[arg(long)]
+    pub cluster: bool,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}

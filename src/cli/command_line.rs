@@ -1,0 +1,547 @@
+//! The arguments of every verb.
+
+mod backup;
+mod bench;
+mod doctor;
+#[cfg(test)]
+mod start_command_tests;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::error::ErrorKind;
+use clap::parser::ValueSource;
+use clap::{
+    Arg, ArgAction, ArgMatches, Args, ColorChoice, Command, CommandFactory, FromArgMatches, Parser,
+    Subcommand,
+};
+use clap_complete::Shell;
+
+use backup::{BACKUP_NOTES, RESTORE_NOTES, VERIFY_NOTES};
+use bench::BENCH_NOTES;
+use doctor::DOCTOR_NOTES;
+
+pub use backup::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
+pub use bench::BenchArgs;
+pub use doctor::DoctorArgs;
+
+use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
+
+use super::auth::{AUTH_NOTES, AuthArgs, RoleArgs, TokenArgs, UserArgs};
+use super::cert::{CERT_NOTES, CertArgs};
+use super::keys::KeyVerb;
+use super::lease::{LEASE_NOTES, LeaseArgs};
+use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
+use super::member::{MEMBER_NOTES, MemberArgs};
+use super::top::TopArgs;
+use super::txn::{TXN_NOTES, TxnArgs};
+use super::watch::{WATCH_NOTES, WatchArgs};
+use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
+
+const TOP_EXAMPLES: &str = "\
+Examples:
+  lograft cluster                          run three nodes on this machine; Ctrl-C stops them
+  lograft cluster --tls                    the same with TLS and certificates
+  lograft set greeting hello               store a value
+  lograft get greeting                     print the key, then the value
+  lograft list --prefix gr                 print keys in order
+  lograft del greeting                     delete a key, print how many were deleted
+  lograft txn                              several changes at once, if comparisons hold
+  lograft watch greeting                   print each change of a key
+  lograft lock cleanup -- ./cleanup.sh     run a command while no other machine does
+  lograft elect jobs \"$HOSTNAME\"           wait until this one leads, and tell the others
+  lograft lease grant 1m                   make a lease; the keys of `set --lease` go with it
+  lograft status --cluster -w table        print the role, term and indexes of each member
+  lograft health                           print whether each endpoint can serve
+  lograft top                              watch the cluster in the terminal
+  lograft serve --name n1 --data-dir d     run one node; see `lograft serve --help`
+  lograft move-leader n2                   make another member lead
+  lograft member add n4 http://h4:2380     add a member, print the command that starts it
+  lograft bench                            put a load on the cluster, and measure it
+  lograft backup monday.db                 write a backup of the cluster to a file
+  lograft restore monday.db --data-dir d   make a new node's directory from a backup
+  lograft verify monday.db                 check every byte of a backup or a stopped node
+  lograft auth show                        print who may do what
+  lograft cert ca                          make a certificate authority for TLS
+  lograft log d                            print the log of a stopped node, one entry per line
+  source <(lograft completions bash)       complete verbs and flags in this shell
+  lograft man serve | man -l -             read the manual page of a verb
+
+Client flags may also come before the verb: lograft --endpoints n1:2379 get greeting
+
+Environment:
+  LOGRAFT_ENDPOINTS   where the client verbs connect to (--endpoints takes precedence)
+  LOGRAFT_TOKEN       the token that names the user (or --token-file)
+  LOGRAFT_…           each flag of `serve`, in upper case: LOGRAFT_DATA_DIR for --data-dir
+  NO_COLOR            no colors, unless --color says otherwise";
+
+const SERVE_EXAMPLES: &str = "\
+Examples:
+  lograft serve
+      run a cluster of one node on 127.0.0.1:2379 and :2380 with its data in ./default.lograft
+  lograft serve --name n1 --data-dir /var/lib/lograft \\
+      --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls http://10.0.0.1:2379 \\
+      --listen-peer-urls http://0.0.0.0:2380 \\
+      --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+      run one node of three; run the same on the other two with their names and addresses
+
+Each setting is taken from the first place that has it: the flag, the environment
+(LOGRAFT_ and the flag in upper case: LOGRAFT_DATA_DIR), the TOML file named by
+--config-file (the flags without dashes are its keys), the default. `lograft config`
+takes the same flags, and prints the result and where each value came from.
+Sizes may have the unit KiB, MiB or GiB; durations are written as 100ms, 5s or 1m.";
+
+/// A Raft-replicated key-value node, and its client
+#[derive(Debug, Parser)]
+#[command(name = "lograft", version, max_term_width = 110)]
+#[command(subcommand_required = true, arg_required_else_help = true)]
+#[command(after_help = format!("{TOP_EXAMPLES}\n\n{EXIT_CODES}"))]
+pub struct Cli {
+    /// When to color the help and the log of `serve`: auto (on a terminal, unless NO_COLOR is set), always or never
+    #[arg(
+        long,
+        global = true,
+        value_name = "WHEN",
+        value_enum,
+        default_value_t = ColorChoice::Auto,
+        hide_possible_values = true,
+        display_order = 900
+    )]
+    pub color: ColorChoice,
+    #[command(subcommand)]
+    pub verb: Verb,
+}
+
+/// The definition of the arguments. The flags of the client verbs may also stand before the verb; only the help of
+/// these verbs lists them.
+fn command() -> Command {
+    let early = client_flags().map(|flag| flag.global(true).hide(true));
+    Cli::command().args(early)
+}
+
+fn client_flags() -> impl Iterator<Item = Arg> {
+    let flags = ClientArgs::augment_args(Command::new("client"));
+    flags.get_arguments().cloned().collect::<Vec<_>>().into_iter()
+}
+
+/// Reads the arguments.
+///
+/// # Errors
+/// What is wrong with them, or the help.
+pub fn parse(
+    arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    color: ColorChoice,
+) -> Result<Cli, clap::Error> {
+    let mut command = command().color(color);
+    let matches = command.try_get_matches_from_mut(arguments)?;
+    check_client_flags(&mut command, &matches)?;
+    Cli::from_arg_matches(&matches)
+}
+
+/// Checks that the verb takes the client flags that were given before or after it.
+fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
+    let (mut definition, mut flags, mut verb) = (&*command, matches, Vec::new());
+    while let Some((name, inner)) = flags.subcommand() {
+        definition = definition.find_subcommand(name).expect("clap knows the verb that it found");
+        (flags, verb) = (inner, [verb, vec![name]].concat());
+    }
+    let verb = verb.join(" ");
+    let takes = |flag: &Arg| {
+        definition.get_arguments().any(|own| own.get_id() == flag.get_id() && !own.is_hide_set())
+    };
+    let given: Vec<Arg> = client_flags()
+        .filter(|flag| flags.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine))
+        .collect();
+    if let Some(flag) = given.iter().find(|flag| !takes(flag)) {
+        let flag = flag.get_long().unwrap_or_default();
+        let message = format!("--{flag} is a flag of the client verbs: {verb} does not take it");
+        return Err(command.error(ErrorKind::UnknownArgument, message));
+    }
+    let no_endpoint = given.iter().any(|flag| flag.get_id() == "endpoints")
+        && flags.get_one::<Endpoints>("endpoints").is_some_and(|endpoints| endpoints.is_empty());
+    if no_endpoint {
+        return Err(command.error(ErrorKind::InvalidValue, "--endpoints names no endpoint: give HOST:PORT"));
+    }
+    Ok(())
+}
+
+/// The verbs.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Run a node
+    #[command(after_help = SERVE_EXAMPLES)]
+    Serve(ServeArgs),
+    /// Run a cluster on this machine: one process per node, events on stdout
+    Cluster(ClusterArgs),
+    #[command(flatten)]
+    Key(KeyVerb),
+    /// Carry out several operations at once, if some comparisons hold
+    #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
+    Txn(TxnArgs),
+    /// Print what changes, as it happens, or run a command for each change
+    #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
+    Watch(WatchArgs),
+    /// Grant leases, keep them alive, end them
+    #[command(after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
+    Lease(LeaseArgs),
+    /// Run a command while nobody else has the lock
+    #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
+    Lock(LockArgs),
+    /// Wait until this candidate leads, or print who does
+    #[command(after_help = format!("{ELECT_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
+    Elect(ElectArgs),
+    /// Show the status of every endpoint
+    #[command(after_help = EXIT_CODES)]
+    Status(StatusArgs),
+    /// Show whether every endpoint serves linearizable reads and accepts writes
+    #[command(after_help = EXIT_CODES)]
+    Health(StatusArgs),
+    /// Show the members, their latencies and what happens, live in the terminal
+    #[command(after_help = EXIT_CODES)]
+    Top(TopArgs),
+    /// Look at the cluster, and at a node's directory and disk, and say what is wrong and what to do
+    #[command(after_help = format!("{DOCTOR_NOTES}\n\n{EXIT_CODES}"))]
+    Doctor(DoctorArgs),
+    /// Make another member lead; prints which one leads now
+    #[command(after_help = format!("{MOVE_LEADER_NOTES}\n\n{EXIT_CODES}"))]
+    MoveLeader(MoveLeaderArgs),
+    /// List, add, remove or replace members
+    #[command(after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
+    Member(MemberArgs),
+    /// Put a load on the cluster, and print throughput and latencies
+    #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
+    Bench(BenchArgs),
+    /// Make a node write a database file now; prints its index, keys and size
+    #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
+    Snapshot(SnapshotArgs),
+    /// Take a backup of the whole cluster from a node
+    #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
+    Backup(BackupArgs),
+    /// Make the data directory of a node of a new cluster from a backup
+    #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
+    Restore(RestoreArgs),
+    /// Check every byte of a stopped node's files, or of a backup
+    #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
+    Verify(VerifyArgs),
+    /// Check rights, or stop that, and print all roles and users
+    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Auth(AuthArgs),
+    /// Add or remove roles, which say what their users may do
+    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Role(RoleArgs),
+    /// Add or remove users
+    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    User(UserArgs),
+    /// Make or remove tokens, which name a user
+    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Token(TokenArgs),
+    /// Make keys and certificates for TLS
+    #[command(after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
+    Cert(CertArgs),
+    /// Print the log of a stopped node as JSON, one entry per line
+    #[command(after_help = EXIT_CODES)]
+    Log(LogArgs),
+    /// Print the configuration that `serve` would use, and where each value came from
+    Config(ServeArgs),
+    /// Print completions for a shell
+    #[command(after_help = COMPLETION_EXAMPLES)]
+    Completions(CompletionArgs),
+    /// Print a manual page
+    Man(ManArgs),
+    /// Print the version
+    Version,
+}
+
+/// How long a node may take to write a database file. Only on a very slow disk does it need that long.
+const LONG_PATIENCE: &str = "10m";
+
+const SNAPSHOT_NOTES: &str = "\
+The first endpoint that responds writes the file. It holds everything that this node has applied. --command-timeout
+is 10 minutes here, because a large state takes a while; a node that is asked goes on even when nobody waits any more.";
+
+const MOVE_LEADER_NOTES: &str = "\
+Examples:
+  lograft move-leader            to the member that is most up to date
+  lograft move-leader n2         to this member
+Writes wait until the new leader takes them; none is lost. A member that does not run, is far
+behind, or cannot write is refused. If it does not take over within an election timeout, the
+leader goes on, and the exit code is 1. A leader that is stopped hands over by itself.";
+
+const COMPLETION_EXAMPLES: &str = "\
+Examples:
+  source <(lograft completions bash)
+  lograft completions zsh > ~/.zfunc/_lograft
+  lograft completions fish > ~/.config/fish/completions/lograft.fish";
+
+#[derive(Debug, Args)]
+pub struct CompletionArgs {
+    /// The shell
+    pub shell: Shell,
+}
+
+#[derive(Debug, Args)]
+pub struct ManArgs {
+    /// The verb to document, such as "serve" or "member add"; absent: the program
+    pub verb: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct LogArgs {
+    /// The node's data directory
+    pub dir: PathBuf,
+    /// Begin at this index
+    #[arg(long, value_name = "INDEX", default_value_t = 0)]
+    pub from: u64,
+    /// Print at most this many lines; 0: all
+    #[arg(long, value_name = "LINES", default_value_t = 0)]
+    pub limit: u64,
+    /// Print every record in the files: also terms and votes, sync markers, and entries that were replaced
+    #[arg(long)]
+    pub records: bool,
+}
+
+/// Flags for the nodes may follow after `--`.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Ports: node 1 serves clients on 2379 and peers on 2380. Node i from 2 to 6 adds i0000
+(22379 and 22380, 32379 and 32380, …), node i from 7 to 9 adds i00 (3079 and 3080, …).
+With --base-client-port P, node i serves clients on P + 2(i − 1) and peers on the next
+port.
+
+Each node logs to DIR/NAME.log. The nodes end with this process, however it ends.")]
+pub struct ClusterArgs {
+    /// How many nodes
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    pub nodes: u16,
+    /// The directory for the nodes' data directories: n1.lograft, n2.lograft, …
+    #[arg(long, value_name = "DIR", default_value = "./lograft-data")]
+    pub data_dir: PathBuf,
+    /// Speak TLS, with an authority of the cluster's own: nodes and clients need certificates, which are in DIR/certs
+    #[arg(long)]
+    pub tls: bool,
+    /// Do not restart a node that died
+    #[arg(long)]
+    pub no_restart: bool,
+    /// Use the ports from this one on instead of those below
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub base_client_port: Option<u16>,
+    /// Flags for each node: lograft cluster -- --log-level debug
+    #[arg(last = true, value_name = "SERVE-FLAGS")]
+    pub serve_flags: Vec<String>,
+}
+
+/// The flags of `serve` and `config`: pairs of a setting and its value.
+#[derive(Clone, Debug, Default)]
+pub struct ServeArgs {
+    pub flags: Vec<(String, String)>,
+    /// Stop when stdin ends: the process that started this node is gone.
+    pub exit_on_stdin_eof: bool,
+}
+
+const EXIT_ON_STDIN_EOF: &str = "exit-on-stdin-eof";
+
+impl FromArgMatches for ServeArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
+        let flags = names
+            .filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone())))
+            .collect();
+        Ok(Self { flags, exit_on_stdin_eof: matches.get_flag(EXIT_ON_STDIN_EOF) })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl Args for ServeArgs {
+    fn augment_args(command: Command) -> Command {
+        let file = config_file_flag();
+        let parent = Arg::new(EXIT_ON_STDIN_EOF)
+            .long(EXIT_ON_STDIN_EOF)
+            .action(ArgAction::SetTrue)
+            .hide(true)
+            .help("Stop when stdin ends");
+        SETTINGS.iter().fold(command.arg(file).arg(parent), |command, setting| command.arg(flag(setting)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+/// The flag that names the configuration file.
+fn config_file_flag() -> Arg {
+    Arg::new(CONFIG_FILE_SETTING)
+        .long(CONFIG_FILE_SETTING)
+        .value_name("FILE")
+        .help("A TOML file with any of these settings [env: LOGRAFT_CONFIG_FILE]")
+}
+
+/// Clap only carries the text. The configuration parses it, because the value may also come from the environment or a
+/// file.
+fn flag(setting: &Setting) -> Arg {
+    let default = setting.default.map_or(String::new(), |default| format!(" [default: {default}]"));
+    let flag = match setting.kind {
+        Kind::Switch => {
+            Arg::new(setting.name).num_args(0..=1).require_equals(true).default_missing_value("true")
+        }
+        _ => Arg::new(setting.name),
+    };
+    flag.long(setting.name)
+        .value_name(setting.value_name)
+        .help(format!("{}{default} [env: {}]", setting.help, env_name(setting.name)))
+        .help_heading(setting.group)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_definition_of_the_arguments_is_sound() {
+        command().debug_assert();
+    }
+
+    #[test]
+    fn the_help_lists_the_verbs_for_keys_among_the_others() {
+        let help = command().render_long_help().to_string();
+        assert!(help.starts_with("A Raft-replicated key-value node"), "{help}");
+        let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+        let verbs: Vec<_> = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+        let verbs: Vec<_> = verbs.into_iter().filter(|verb| !verb.is_empty()).take(4).collect();
+        assert_eq!(verbs, ["serve", "cluster", "get", "set"]);
+    }
+
+    fn read(arguments: &[&str]) -> Result<Cli, clap::Error> {
+        parse([&["lograft"], arguments].concat(), ColorChoice::Never)
+    }
+
+    fn endpoints(cli: Cli) -> Vec<String> {
+        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
+        args.client.endpoints.urls().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn the_flags_of_the_client_verbs_may_come_before_the_verb() {
+        let cli = read(&["--endpoints", "a:1", "-w", "json", "--command-timeout", "7s", "get", "k"]).unwrap();
+        let Verb::Key(KeyVerb::Get(args)) = &cli.verb else { panic!("a get") };
+        assert_eq!((args.client.write_out, args.client.patience()), (Format::Json, Duration::from_secs(7)));
+        assert_eq!(endpoints(cli), ["http://a:1"]);
+        assert_eq!(endpoints(read(&["get", "k", "--endpoints", "b:2"]).unwrap()), ["http://b:2"]);
+        for verb in [&["serve"][..], &["cluster"], &["config"], &["log", "d"], &["version"]] {
+            for flags in [[&["--endpoints", "a:1"][..], verb].concat(), [verb, &["-w", "json"]].concat()] {
+                let refused = read(&flags).unwrap_err().to_string();
+                assert!(refused.contains("is a flag of the client verbs"), "{flags:?}: {refused}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_verbs_of_member_take_the_flags_of_the_client_verbs_anywhere() {
+        let text = |arguments: &[&str]| {
+            let Verb::Member(args) = read(arguments).unwrap().verb else { panic!("not of members") };
+            let client = args.verb.client();
+            let endpoints: Vec<_> = client.endpoints.urls().iter().map(ToString::to_string).collect();
+            (endpoints.join(","), client.write_out)
+        };
+        let expected = ("http://a:1".to_owned(), Format::Table);
+        for arguments in [
+            &["member", "list", "--endpoints", "a:1", "-w", "table"][..],
+            &["--endpoints", "a:1", "-w", "table", "member", "list"],
+            &["--endpoints", "a:1", "member", "-w", "table", "list"],
+            &["member", "add", "n4", "http://h:1", "--no-auto-promote", "--endpoints", "a:1", "-w", "table"],
+            &["member", "promote", "n4", "--endpoints", "a:1", "-w", "table"],
+            &["member", "rm", "n4", "--endpoints", "a:1", "-w", "table"],
+            &["member", "update", "n4", "http://h:1", "http://h:2", "--endpoints", "a:1", "-w", "table"],
+            &["member", "replace", "n4", "--endpoints", "a:1", "-w", "table"],
+            &["member", "replace", "n4", "http://h:1", "--endpoints", "a:1", "-w", "table"],
+        ] {
+            assert_eq!(text(arguments), expected, "{arguments:?}");
+        }
+        for unusable in
+            [&["member"][..], &["member", "add", "n4"], &["member", "update", "n4"], &["member", "fly"]]
+        {
+            read(unusable).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn a_list_of_endpoints_may_end_with_a_comma_and_the_flag_must_not_be_empty() {
+        assert_eq!(
+            endpoints(read(&["get", "k", "--endpoints", "a:1, b:2,"]).unwrap()),
+            ["http://a:1", "http://b:2"]
+        );
+        for nothing in ["", ",", " "] {
+            let refused = read(&["get", "k", "--endpoints", nothing]).unwrap_err().to_string();
+            assert!(refused.contains("names no endpoint"), "{refused}");
+            assert_eq!(Endpoints::parse(nothing).unwrap().urls().len(), 1, "a variable may be empty");
+        }
+    }
+
+    #[test]
+    fn a_node_may_take_longer_to_write_a_file_than_to_answer() {
+        let timeout = |arguments: &[&str]| match read(arguments).unwrap().verb {
+            Verb::Snapshot(args) => args.client.patience().as_secs(),
+            Verb::Backup(args) => args.client.patience().as_secs(),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(timeout(&["snapshot"]), 600);
+        assert_eq!(timeout(&["--endpoints", "a:1", "backup", "f"]), 600);
+        assert_eq!(timeout(&["--command-timeout", "7s", "snapshot"]), 7);
+        assert_eq!(timeout(&["backup", "f", "--command-timeout", "7s"]), 7);
+    }
+
+    #[test]
+    fn verbs_have_the_names_that_others_use_and_help_takes_a_verb() {
+        assert!(matches!(read(&["put", "k", "v"]).unwrap().verb, Verb::Key(KeyVerb::Set(_))));
+        assert!(matches!(read(&["rm", "k"]).unwrap().verb, Verb::Key(KeyVerb::Del(_))));
+        let help = read(&["help", "serve"]).unwrap_err();
+        assert!(help.kind() == ErrorKind::DisplayHelp && help.to_string().contains("--data-dir"), "{help}");
+    }
+
+    #[test]
+    fn a_value_may_begin_with_a_dash_after_two_of_them() {
+        let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
+        let Verb::Key(KeyVerb::Set(args)) = cli.verb else { panic!("a set") };
+        assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));
+    }
+
+    #[test]
+    fn endpoints_are_a_list() {
+        let cli = Cli::try_parse_from(["lograft", "get", "k", "--endpoints", "a:1,http://b:2"]).unwrap();
+        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
+        let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
+        assert_eq!(shown, ["http://a:1", "http://b:2"]);
+    }
+
+    #[test]
+    fn the_guide_tells_each_limit_with_its_default() {
+        let guide = include_str!("../../docs/GUIDE.md");
+        let flags: Vec<&str> = guide.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
+        let told: Vec<(&str, Option<&str>)> =
+            flags.iter().map(|row| (row.split('`').next().unwrap_or(row), row.split(" | ").nth(1))).collect();
+        let settings = SETTINGS.iter().filter(|setting| ["Limits", "Timing"].contains(&setting.group));
+        let settings: Vec<_> = settings.map(|setting| (setting.name, setting.default)).collect();
+        for setting in &settings {
+            assert!(told.contains(setting), "the guide has no row for {setting:?}: {told:?}");
+        }
+        assert_eq!(told.len(), settings.len(), "a row of the guide has no setting: {told:?}");
+    }
+
+    #[test]
+    fn serve_keeps_only_what_was_said() {
+        let cli = Cli::try_parse_from(["lograft", "serve", "--max-key-bytes", "7"]).unwrap();
+        let Verb::Serve(args) = cli.verb else { panic!("a serve") };
+        assert_eq!(args.flags, [("max-key-bytes".to_owned(), "7".to_owned())]);
+        assert!(!args.exit_on_stdin_eof);
+    }
+}

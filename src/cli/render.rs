@@ -1,0 +1,500 @@
+//! Answers as bare lines, JSON and tables. Bare lines have keys and values byte for byte. The JSON documents have the
+//! fields of the HTTP interface.
+
+use comfy_table::{Table, presets};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use lograft_client::v1;
+use lograft_client::{Error, HttpUrl};
+use lograft_diagnosis::{Finding, Grade};
+use lograft_proto::json::{self, id_text};
+
+use super::args::Format;
+use super::output::visible;
+
+pub mod auth;
+pub mod lease;
+#[cfg(test)]
+mod tests;
+
+/// The answer to a Get.
+pub fn get(format: Format, answer: v1::GetResponse, value_only: bool) -> Vec<u8> {
+    match format {
+        Format::Simple => match answer.kv {
+            Some(kv) if value_only => [kv.raw_value(), b"\n"].concat(),
+            kv => pair(kv.as_ref()),
+        },
+        Format::Json => line(&answer).into(),
+        Format::Table => kv_table(answer.kv.as_slice(), false).into(),
+    }
+}
+
+/// The answer to a Set.
+pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
+    match format {
+        Format::Simple => [b"OK\n", &*pair(answer.prev_kv.as_ref())].concat(),
+        Format::Json => line(&answer).into(),
+        Format::Table => {
+            let revision = answer.header.as_ref().map_or(0, |header| header.revision);
+            let mut table = table(&["RESULT", "REVISION"]);
+            table.add_row(["OK".to_owned(), revision.to_string()]);
+            format!("{table}\n{}", previous(answer.prev_kv.as_slice())).into()
+        }
+    }
+}
+
+/// The answer to a Delete.
+pub fn del(format: Format, answer: v1::DeleteResponse) -> Vec<u8> {
+    match format {
+        Format::Simple => [number(answer.deleted), pair(answer.prev_kv.as_ref())].concat(),
+        Format::Json => line(&answer).into(),
+        Format::Table => {
+            (number_table("DELETED", answer.deleted) + &previous(answer.prev_kv.as_slice())).into()
+        }
+    }
+}
+
+/// The answer to a DeleteRange.
+pub fn del_range(format: Format, answer: v1::DeleteRangeResponse) -> Vec<u8> {
+    match format {
+        Format::Simple => [number(answer.deleted), list_lines(&answer.prev_kvs, false)].concat(),
+        Format::Json => line(&answer).into(),
+        Format::Table => (number_table("DELETED", answer.deleted) + &previous(&answer.prev_kvs)).into(),
+    }
+}
+
+/// The answer to a Txn. As lines: whether it succeeded, then the answer of each operation, as its own verb prints it.
+pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
+    use v1::op_result::Result;
+    if format == Format::Json {
+        return line(&answer).into();
+    }
+    let mut text = if answer.succeeded { b"SUCCESS\n" } else { b"FAILURE\n" }.to_vec();
+    for result in answer.results.into_iter().filter_map(|result| result.result) {
+        text.extend(match result {
+            Result::Set(answer) => set(format, answer),
+            Result::Delete(answer) => del(format, answer),
+            Result::DeleteRange(answer) => del_range(format, answer),
+            Result::Get(answer) => get(format, answer, false),
+            Result::List(answer) => list(format, answer, false),
+            Result::Txn(answer) => txn(format, answer),
+        });
+    }
+    text
+}
+
+/// A response of a Watch; nothing if it tells no change. As JSON, also the end of a difference.
+pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
+    use v1::event::Type;
+    let is_news = response.restart || response.net && format == Format::Json;
+    if response.events.is_empty() && !is_news {
+        return Vec::new();
+    }
+    let kv = |event: &v1::Event| event.kv.clone().unwrap_or_default();
+    match format {
+        Format::Json => line(&response).into(),
+        Format::Simple => {
+            let lines = response.events.iter().flat_map(|event| match event.r#type() {
+                Type::Set => [b"SET\n", &*pair(Some(&kv(event))), &*pair(event.prev_kv.as_ref())].concat(),
+                Type::Delete => {
+                    [b"DELETE\n", kv(event).raw_key(), b"\n", &*pair(event.prev_kv.as_ref())].concat()
+                }
+            });
+            lines.collect()
+        }
+        Format::Table => {
+            let mut table = table(&["EVENT", "KEY", "VALUE", "REVISION"]);
+            for event in &response.events {
+                let kv = kv(event);
+                let revision = kv.mod_revision.to_string();
+                table.add_row([
+                    event.r#type().as_str_name(),
+                    &cell(kv.raw_key()),
+                    &cell(kv.raw_value()),
+                    &revision,
+                ]);
+            }
+            format!("{table}\n").into()
+        }
+    }
+}
+
+/// The answer to a TransferLeadership.
+pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
+    match format {
+        Format::Simple => format!("{}\n", answer.leader),
+        Format::Json => line(&answer),
+        Format::Table => {
+            let term = answer.header.as_ref().map_or(0, |header| header.term);
+            let mut table = table(&["LEADER", "TERM"]);
+            table.add_row([answer.leader, term.to_string()]);
+            format!("{table}\n")
+        }
+    }
+}
+
+/// The answer to a MemberList.
+pub fn members(format: Format, list: v1::MemberListResponse) -> String {
+    match format {
+        Format::Simple => list.members.iter().map(|member| member_line(&list, member)).collect(),
+        Format::Json => line(&list),
+        Format::Table => member_table(&list),
+    }
+}
+
+/// The response to a MemberChange, and the command that starts the new member.
+#[derive(Serialize)]
+struct MemberChangeDoc {
+    #[serde(flatten)]
+    changed: v1::MemberChangeResponse,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    command: Option<String>,
+}
+
+/// The answer to a MemberChange; `command` starts the member that was added. As bare lines: only the command, if there
+/// is one, so that a shell can run it.
+pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, command: Option<String>) -> String {
+    if format == Format::Json {
+        return line(&MemberChangeDoc { changed, command });
+    }
+    let v1::MemberChangeResponse { header, members: now, leader_id, last_index } = changed;
+    let list = v1::MemberListResponse { header, members: now, leader_id, last_index };
+    match (format, command) {
+        (Format::Simple, Some(command)) => format!("{command}\n"),
+        (_, command) => {
+            let command = command.map_or(String::new(), |command| format!("start it with:\n{command}\n"));
+            format!("{}{command}", members(format, list))
+        }
+    }
+}
+
+fn member_table(list: &v1::MemberListResponse) -> String {
+    let mut table = table(&[
+        "ID",
+        "NAME",
+        "ROLE",
+        "LEADER",
+        "PEER URLS",
+        "CLIENT URLS",
+        "PINNED",
+        "LEVEL",
+        "MATCH",
+        "LAG",
+        "WAITS FOR",
+    ]);
+    for member in &list.members {
+        let (matched, lag) = match lag(list, member) {
+            Some(lag) => (member.match_index.to_string(), lag.to_string()),
+            None => (String::new(), String::new()),
+        };
+        table.add_row([
+            id_text(member.id),
+            member.name.clone(),
+            member_role(member).to_owned(),
+            if member.id == list.leader_id { "*" } else { "" }.to_owned(),
+            member.peer_urls.join(","),
+            member.client_urls.join(","),
+            if member.pinned { "yes" } else { "no" }.to_owned(),
+            member.feature_level.to_string(),
+            matched,
+            lag,
+            member.waits_for.clone(),
+        ]);
+    }
+    format!("{table}\n")
+}
+
+fn member_line(list: &v1::MemberListResponse, member: &v1::Member) -> String {
+    let clients =
+        if member.client_urls.is_empty() { "unknown".to_owned() } else { member.client_urls.join(",") };
+    let lag = lag(list, member).map_or(String::new(), |lag| format!(", lag {lag}"));
+    let waits = if member.waits_for.is_empty() {
+        String::new()
+    } else {
+        format!(", no vote yet: {}", member.waits_for)
+    };
+    format!(
+        "{}, {}, {}{}, peers {}, clients {clients}, {}, level {}{lag}{waits}\n",
+        id_text(member.id),
+        member.name,
+        member_role(member),
+        if member.id == list.leader_id { ", leader" } else { "" },
+        member.peer_urls.join(","),
+        if member.pinned { "pinned" } else { "not pinned" },
+        member.feature_level,
+    )
+}
+
+/// By how many entries a member lags, if the leader has reported it.
+fn lag(list: &v1::MemberListResponse, member: &v1::Member) -> Option<u64> {
+    (!member.progress.is_empty()).then(|| list.last_index.saturating_sub(member.match_index))
+}
+
+fn member_role(member: &v1::Member) -> &'static str {
+    match (member.leaving, member.learner) {
+        (true, _) => "leaving",
+        (false, true) => "learner",
+        (false, false) => "voter",
+    }
+}
+
+/// Keys as bare lines: key and value, or only the key.
+pub fn list_lines(kvs: &[v1::KeyValue], keys_only: bool) -> Vec<u8> {
+    let mut lines = Vec::new();
+    for kv in kvs {
+        lines.extend([kv.raw_key(), b"\n"].concat());
+        if !keys_only {
+            lines.extend([kv.raw_value(), b"\n"].concat());
+        }
+    }
+    lines
+}
+
+/// The answer to a List.
+pub fn list(format: Format, answer: v1::ListResponse, keys_only: bool) -> Vec<u8> {
+    match (format, answer.count) {
+        (Format::Json, _) if keys_only => line(&json::keys_only(&answer)).into(),
+        (Format::Json, _) => line(&answer).into(),
+        (Format::Simple, Some(count)) => number(count),
+        (Format::Simple, None) => list_lines(&answer.kvs, keys_only),
+        (Format::Table, Some(count)) => number_table("KEYS", count).into(),
+        (Format::Table, None) => kv_table(&answer.kvs, keys_only).into(),
+    }
+}
+
+/// The answers to Status. Bare lines show only the endpoints that answered.
+pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Error>)]) -> String {
+    let good = || answers.iter().filter_map(|(endpoint, answer)| Some((endpoint, answer.as_ref().ok()?)));
+    match format {
+        Format::Simple => good().map(|(endpoint, answer)| status_line(endpoint, answer)).collect(),
+        Format::Json => {
+            let documents: Vec<Value> = answers
+                .iter()
+                .map(|(endpoint, answer)| match answer {
+                    Ok(answer) => json!({"endpoint": endpoint, "status": answer}),
+                    Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
+                })
+                .collect();
+            line(&json!(documents))
+        }
+        Format::Table => {
+            let mut table = table(&[
+                "ENDPOINT",
+                "NAME",
+                "ROLE",
+                "LEADER",
+                "TERM",
+                "LAST",
+                "COMMIT",
+                "APPLIED",
+                "KEYS",
+                "LOG BYTES",
+                "DATABASE",
+                "DATABASE BYTES",
+                "DISK",
+                "VERSION",
+            ]);
+            for (endpoint, answer) in answers {
+                let Ok(answer) = answer else {
+                    let name = good().find_map(|(_, other)| name_of(endpoint, other));
+                    table.add_row([endpoint.clone(), name.unwrap_or_default(), "unreachable".to_owned()]);
+                    continue;
+                };
+                table.add_row([
+                    endpoint.clone(),
+                    answer.name.clone(),
+                    answer.role.clone(),
+                    leader_name(answer),
+                    term(answer).to_string(),
+                    answer.last_index.to_string(),
+                    answer.commit_index.to_string(),
+                    answer.applied_index.to_string(),
+                    answer.keys.to_string(),
+                    answer.log_size_bytes.to_string(),
+                    answer.database_index.to_string(),
+                    answer.database_size_bytes.to_string(),
+                    disk(answer, good().map(|(_, other)| other)).to_owned(),
+                    answer.version.clone(),
+                ]);
+            }
+            format!("{table}\n")
+        }
+    }
+}
+
+/// The state of a node's disk: as the node reports it, and as other nodes have found it while they led.
+fn disk<'a>(
+    answer: &v1::StatusResponse,
+    mut others: impl Iterator<Item = &'a v1::StatusResponse>,
+) -> &'static str {
+    let node = answer.header.as_ref().map_or(0, |header| header.node_id);
+    let is_forgetful = |member: &v1::Member| member.id == node && member.losses > 0;
+    if others.any(|other| other.members.iter().any(is_forgetful)) {
+        "HAS LOST DATA"
+    } else if answer.disk_full {
+        "FULL"
+    } else {
+        "ok"
+    }
+}
+
+/// The name of the member that clients reach at this endpoint, as another node knows it.
+fn name_of(endpoint: &str, answer: &v1::StatusResponse) -> Option<String> {
+    let url = HttpUrl::parse_endpoint(endpoint).ok()?.to_string();
+    let member = answer.members.iter().find(|member| member.client_urls.contains(&url));
+    member.map(|member| member.name.clone())
+}
+
+/// What was found about a cluster, or about a node.
+pub fn findings(format: Format, findings: &[Finding]) -> String {
+    let grade = |finding: &Finding| match finding.grade {
+        Grade::Ok => "ok",
+        Grade::Warning => "warning",
+        Grade::Wrong => "WRONG",
+    };
+    match format {
+        Format::Simple => {
+            findings.iter().map(|finding| format!("{:<7}  {}\n", grade(finding), finding.text)).collect()
+        }
+        Format::Json => line(&findings),
+        Format::Table => {
+            let mut table = table(&["GRADE", "MEMBER", "FINDING"]);
+            for finding in findings {
+                table.add_row([grade(finding), finding.member.as_deref().unwrap_or_default(), &finding.text]);
+            }
+            format!("{table}\n")
+        }
+    }
+}
+
+/// Whether each endpoint served a read.
+pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Error>)]) -> String {
+    let words = |answer: &Result<v1::HealthResponse, Error>| match answer {
+        Ok(_) => ("healthy", String::new()),
+        Err(error) => ("unhealthy", error.to_string()),
+    };
+    match format {
+        Format::Simple => {
+            let line = |(endpoint, answer): &(String, Result<v1::HealthResponse, Error>)| match words(answer)
+            {
+                (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
+                (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
+            };
+            answers.iter().map(line).collect()
+        }
+        Format::Json => {
+            let documents: Vec<Value> = answers
+                .iter()
+                .map(|(endpoint, answer)| match answer {
+                    Ok(_) => json!({"endpoint": endpoint, "health": true}),
+                    Err(error) => json!({"endpoint": endpoint, "health": false, "error": error.to_string()}),
+                })
+                .collect();
+            line(&json!(documents))
+        }
+        Format::Table => {
+            let mut table = table(&["ENDPOINT", "HEALTH", "ERROR"]);
+            for (endpoint, answer) in answers {
+                let (health, why) = words(answer);
+                table.add_row([endpoint.clone(), health.to_owned(), why]);
+            }
+            format!("{table}\n")
+        }
+    }
+}
+
+fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
+    format!(
+        "{endpoint}, {}, {}, leader {}, term {}, last {}, commit {}, applied {}, keys {}, version {}{}\n",
+        answer.name,
+        answer.role,
+        leader_name(answer),
+        term(answer),
+        answer.last_index,
+        answer.commit_index,
+        answer.applied_index,
+        answer.keys,
+        answer.version,
+        [if answer.disk_full { ", DISK FULL" } else { "" }.to_owned(), losses(answer)].concat(),
+    )
+}
+
+/// The members that a leader has found to have lost data.
+fn losses(answer: &v1::StatusResponse) -> String {
+    let forgetful = answer.members.iter().filter(|member| member.losses > 0);
+    forgetful.map(|member| format!(", {} HAS LOST DATA", member.name)).collect()
+}
+
+/// The leader for people: its name, or its id if the members are unknown; "none" without a leader.
+pub fn leader_name(answer: &v1::StatusResponse) -> String {
+    if answer.leader_id == 0 {
+        return "none".to_owned();
+    }
+    let leader = answer.members.iter().find(|member| member.id == answer.leader_id);
+    leader.map_or_else(|| id_text(answer.leader_id), |member| member.name.clone())
+}
+
+fn term(answer: &v1::StatusResponse) -> u64 {
+    answer.header.as_ref().map_or(0, |header| header.term)
+}
+
+fn pair(kv: Option<&v1::KeyValue>) -> Vec<u8> {
+    list_lines(kv.map_or(&[], std::slice::from_ref), false)
+}
+
+fn number(number: u64) -> Vec<u8> {
+    format!("{number}\n").into()
+}
+
+fn number_table(name: &str, number: u64) -> String {
+    let mut table = table(&[name]);
+    table.add_row([number.to_string()]);
+    format!("{table}\n")
+}
+
+fn previous(kvs: &[v1::KeyValue]) -> String {
+    if kvs.is_empty() { String::new() } else { format!("before:\n{}", kv_table(kvs, false)) }
+}
+
+fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
+    if kvs.is_empty() {
+        return String::new();
+    }
+    let mut head = vec!["KEY", "CREATED AT", "MODIFIED AT", "VERSION"];
+    if !keys_only {
+        head.insert(1, "VALUE");
+    }
+    let mut table = table(&head);
+    for kv in kvs {
+        let mut row = vec![
+            cell(kv.raw_key()),
+            kv.create_revision.to_string(),
+            kv.mod_revision.to_string(),
+            kv.version.to_string(),
+        ];
+        if !keys_only {
+            row.insert(1, cell(kv.raw_value()));
+        }
+        table.add_row(row);
+    }
+    format!("{table}\n")
+}
+
+/// Stored bytes in a table.
+fn cell(bytes: &[u8]) -> String {
+    visible(&String::from_utf8_lossy(bytes), "")
+}
+
+/// An empty table.
+pub fn table(head: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_FULL_CONDENSED).set_header(head.iter().copied());
+    table
+}
+
+/// A document in one line.
+pub fn line(document: &impl Serialize) -> String {
+    let json = serde_json::to_string(document).expect("documents have text for keys and no failing parts");
+    json + "\n"
+}

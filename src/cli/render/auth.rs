@@ -1,0 +1,137 @@
+//! Roles and users.
+
+use comfy_table::Table;
+
+use super::{cell, line, table};
+use crate::cli::args::Format;
+use lograft_client::v1;
+use lograft_os::clock::date;
+use lograft_types::token::ID_CHARS;
+
+/// The answer to a change.
+pub(in super::super) fn changed(format: Format, changed: v1::ChangeAuthResponse) -> String {
+    match format {
+        Format::Json => line(&changed),
+        Format::Simple | Format::Table => "OK\n".to_owned(),
+    }
+}
+
+/// The answer to whoever makes the cluster check rights: who may change them back, and by which tokens.
+pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> String {
+    if format == Format::Json {
+        return line(&auth);
+    }
+    let is_operator =
+        |user: &&v1::User| auth.roles.iter().any(|role| role.operator && user.roles.contains(&role.name));
+    let operators: Vec<_> = auth.users.iter().filter(is_operator).map(|user| &*user.name).collect();
+    let tokens = match auth.tokens.len() {
+        0 => "there are no tokens: users need certificates".to_owned(),
+        _ => token_table(&auth).to_string(),
+    };
+    format!("OK\noperators: {}\n{tokens}\n", operators.join(", "))
+}
+
+/// All tokens, as the cluster knows them.
+pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> String {
+    match format {
+        Format::Simple => {
+            let line = |token: &v1::Token| {
+                format!("{}, {}, expires {}\n", id(token), token.user, at(token.expires_s, "never"))
+            };
+            auth.tokens.iter().map(line).collect()
+        }
+        Format::Table => format!("{}\n", token_table(&auth)),
+        Format::Json => line(&auth),
+    }
+}
+
+/// How people name a token.
+fn id(token: &v1::Token) -> String {
+    token.sha256.chars().take(ID_CHARS).collect()
+}
+
+fn at(seconds: u64, otherwise: &str) -> String {
+    if seconds == 0 { otherwise.to_owned() } else { date(seconds) }
+}
+
+fn token_table(auth: &v1::ShowAuthResponse) -> Table {
+    let mut tokens = table(&["TOKEN", "USER", "CREATED", "EXPIRES"]);
+    for token in &auth.tokens {
+        let (created, expires) = (at(token.created_s, ""), at(token.expires_s, "never"));
+        tokens.add_row([id(token), token.user.clone(), created, expires]);
+    }
+    tokens
+}
+
+/// All roles, users and tokens.
+pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> String {
+    if format == Format::Json {
+        return line(&auth);
+    }
+    let users = user_table(&auth);
+    let state = if auth.enabled { "rights are checked" } else { "rights are not checked" };
+    format!("{state}\n{}\n{users}\n{}\n", role_table(&auth), token_table(&auth))
+}
+
+/// All roles.
+pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> String {
+    match format {
+        Format::Json => line(&auth),
+        Format::Simple | Format::Table => format!("{}\n", role_table(&auth)),
+    }
+}
+
+/// All users.
+pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
+    match format {
+        Format::Json => line(&auth),
+        Format::Simple | Format::Table => format!("{}\n", user_table(&auth)),
+    }
+}
+
+fn user_table(auth: &v1::ShowAuthResponse) -> Table {
+    let mut users = table(&["USER", "ROLES", "USED OF THEIR QUOTAS"]);
+    for user in &auth.users {
+        let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
+        let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
+        let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
+        users.add_row([user.name.clone(), user.roles.join(", "), quotas.join("; ")]);
+    }
+    users
+}
+
+fn role_table(auth: &v1::ShowAuthResponse) -> Table {
+    let mut roles = table(&["ROLE", "READ", "WRITE", "ALSO", "USED OF ITS QUOTA"]);
+    for role in &auth.roles {
+        let prefixes = |has: fn(&v1::KeyRight) -> bool| {
+            let prefix = |right: &v1::KeyRight| match (&*right.prefix, &*right.prefix_bytes) {
+                ("", b"") => "all keys".to_owned(),
+                ("", bytes) => cell(bytes),
+                (text, _) => cell(text.as_bytes()),
+            };
+            role.keys.iter().filter(|right| has(right)).map(prefix).collect::<Vec<_>>().join(", ")
+        };
+        let (read, write) = (prefixes(|right| right.read), prefixes(|right| right.write));
+        let switches = [
+            (role.operator, "operator"),
+            (role.observer, "observer"),
+            (role.backup, "backup"),
+            (role.lease, "lease"),
+        ];
+        let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
+        roles.add_row([role.name.clone(), read, write, also.join(", "), used(role)]);
+    }
+    roles
+}
+
+/// How much of its quota a role uses: `12 of 1000 keys`.
+fn used(role: &v1::Role) -> String {
+    let parts = |of: &Option<v1::Resources>| {
+        let v1::Resources { keys, bytes, leases, watches } = of.unwrap_or_default();
+        [keys, bytes, leases, watches]
+    };
+    let names = ["keys", "bytes", "leases", "watches"];
+    let parts = parts(&role.used).into_iter().zip(parts(&role.quota)).zip(names);
+    let parts = parts.filter(|((_, most), _)| *most > 0);
+    parts.map(|((used, most), name)| format!("{used} of {most} {name}")).collect::<Vec<_>>().join(", ")
+}

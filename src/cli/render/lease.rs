@@ -1,0 +1,83 @@
+//! The answers about leases.
+
+use super::{Format, cell, id_text, line, number, number_table, table, visible};
+use lograft_client::v1;
+use lograft_os::clock::date;
+
+/// The answer to a Grant.
+pub(in super::super) fn granted(format: Format, answer: v1::GrantResponse) -> String {
+    match format {
+        Format::Simple => format!("{}\n", answer.id),
+        Format::Json => line(&answer),
+        Format::Table => lease_table(answer.id, answer.ttl_ms),
+    }
+}
+
+/// The answer to a KeepAlive.
+pub(in super::super) fn kept(format: Format, answer: v1::KeepAliveResponse) -> String {
+    match format {
+        Format::Simple => format!("{}\n", answer.ttl_ms),
+        Format::Json => line(&answer),
+        Format::Table => lease_table(answer.id, answer.ttl_ms),
+    }
+}
+
+/// The answer to a Revoke.
+pub(in super::super) fn revoked(format: Format, answer: v1::RevokeResponse) -> String {
+    match format {
+        Format::Simple => format!("{}\n", answer.deleted),
+        Format::Json => line(&answer),
+        Format::Table => number_table("DELETED", answer.deleted),
+    }
+}
+
+/// The answer to a TimeToLive.
+pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveResponse) -> Vec<u8> {
+    match format {
+        Format::Simple => {
+            let keys = answer.kvs.iter().flat_map(|kv| [kv.raw_key(), b"\n"].concat());
+            number(answer.left_ms).into_iter().chain(keys).collect()
+        }
+        Format::Json => line(&answer).into(),
+        Format::Table => {
+            let mut table = table(&["LEASE", "TTL MS", "LEFT MS", "KEYS"]);
+            let keys: Vec<_> = answer.kvs.iter().map(|kv| cell(kv.raw_key())).collect();
+            let numbers = [id_text(answer.id), answer.ttl_ms.to_string(), answer.left_ms.to_string()];
+            table.add_row(numbers.into_iter().chain([keys.join("\n")]));
+            format!("{table}\n").into()
+        }
+    }
+}
+
+/// The answer to a List.
+pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> String {
+    match format {
+        Format::Simple => answer.leases.iter().map(lease_line).collect(),
+        Format::Json => line(&answer),
+        Format::Table => {
+            let mut table = table(&["LEASE", "TTL MS", "OWNER", "NAME", "GRANTED"]);
+            for v1::LeaseInfo { id, ttl_ms, owner, name, granted_s } in answer.leases {
+                let granted = if granted_s == 0 { String::new() } else { date(granted_s) };
+                table.add_row([id_text(id), ttl_ms.to_string(), owner, visible(&name, ""), granted]);
+            }
+            format!("{table}\n")
+        }
+    }
+}
+
+/// The id, and what is known of its holder.
+fn lease_line(lease: &v1::LeaseInfo) -> String {
+    let known = [
+        (!lease.owner.is_empty()).then(|| format!("of {}", lease.owner)),
+        (!lease.name.is_empty()).then(|| visible(&lease.name, "")),
+        (lease.granted_s > 0).then(|| format!("since {}", date(lease.granted_s))),
+    ];
+    let known: Vec<_> = [id_text(lease.id)].into_iter().chain(known.into_iter().flatten()).collect();
+    known.join(", ") + "\n"
+}
+
+fn lease_table(id: u64, ttl_ms: u64) -> String {
+    let mut table = table(&["LEASE", "TTL MS"]);
+    table.add_row([id_text(id), ttl_ms.to_string()]);
+    format!("{table}\n")
+}

@@ -1,0 +1,329 @@
+//! `lograft top`: the cluster in a terminal, as it is now.
+
+use std::collections::VecDeque;
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use clap::Args;
+use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
+use ratatui::layout::{Constraint, Layout};
+use ratatui::style::{Color, Style, Stylize};
+use ratatui::text::Line;
+use ratatui::widgets::{Block, List, Row, Sparkline, Table};
+use ratatui::{DefaultTerminal, Frame};
+use tokio::sync::mpsc;
+use tokio::time::{self, Instant, MissedTickBehavior};
+
+use super::args::ClientArgs;
+use super::events::EventReporter;
+use super::exit::{Code, Failure};
+use super::verbs::{client, client_endpoint, connect_to, run_to_its_end};
+use lograft_client::v1;
+use lograft_client::{Client, Error};
+use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry};
+
+/// How often the members are asked.
+const EVERY: Duration = Duration::from_secs(1);
+
+/// How much is kept for the charts, at most: one bar a second, and no terminal is as wide.
+const KEPT: usize = 1000;
+
+#[derive(Debug, Args)]
+pub struct TopArgs {
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+/// Shows the cluster until somebody presses q.
+pub fn run(args: &TopArgs) -> Result<(), Failure> {
+    if !std::io::stdout().is_terminal() {
+        let why = "top needs a terminal: `lograft status --cluster -w table` prints the same once";
+        return Err(Failure::new(Code::InvalidInput, why));
+    }
+    let mut members = Members::new(&args.client)?;
+    run_to_its_end(async {
+        // Before the screen is taken: a wrong endpoint or a missing right is an error like that of any other verb.
+        let first = members.ask().await?;
+        let mut terminal =
+            ratatui::try_init().map_err(|error| Failure::new(Code::Error, error.to_string()))?;
+        let shown = show(&mut terminal, members, first).await;
+        ratatui::restore();
+        shown.map_err(|error| Failure::new(Code::Error, error.to_string()))
+    })
+}
+
+async fn show(
+    terminal: &mut DefaultTerminal,
+    mut members: Members,
+    first: Vec<Answer>,
+) -> std::io::Result<()> {
+    let (pressed, mut keys) = mpsc::channel(16);
+    // Reading the keyboard blocks. The thread ends with the program.
+    std::thread::spawn(move || while pressed.blocking_send(event::read()).is_ok() {});
+    let mut view = View::default();
+    view.take(first, Duration::ZERO);
+    let mut interval = time::interval_at(Instant::now() + EVERY, EVERY);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut asked_at = Instant::now();
+    loop {
+        terminal.draw(|frame| view.draw(frame))?;
+        tokio::select! {
+            key = keys.recv() => match key.transpose()? {
+                Some(Event::Key(key)) if is_end(key.code, key.modifiers) => return Ok(()),
+                // Another size, for example: draw again.
+                Some(_) => {}
+                None => return Ok(()),
+            },
+            _ = interval.tick() => {
+                let answers = members.ask().await;
+                let since = asked_at.elapsed();
+                asked_at = Instant::now();
+                match answers {
+                    Ok(answers) => view.take(answers, since),
+                    Err(error) => view.problem = Some(error.to_string()),
+                }
+            }
+        }
+    }
+}
+
+fn is_end(code: KeyCode, modifiers: KeyModifiers) -> bool {
+    match code {
+        KeyCode::Char('q') | KeyCode::Esc => true,
+        KeyCode::Char('c') => modifiers.contains(KeyModifiers::CONTROL),
+        _ => false,
+    }
+}
+
+/// What a member has said, by its name.
+type Answer = (String, Result<v1::StatusResponse, Error>);
+
+/// Asks every member of the cluster.
+struct Members {
+    args: ClientArgs,
+    given: Client,
+    /// Where the members were when a client for them was made.
+    endpoints: Vec<String>,
+    each: Client,
+}
+
+impl Members {
+    fn new(args: &ClientArgs) -> Result<Self, Failure> {
+        let given = client(args)?;
+        Ok(Self { args: args.clone(), each: given.clone(), endpoints: Vec::new(), given })
+    }
+
+    async fn ask(&mut self) -> Result<Vec<Answer>, Failure> {
+        let members = self.given.status().await?.members;
+        let (reached, unknown): (Vec<_>, Vec<_>) = members
+            .iter()
+            .map(|member| (member.name.clone(), client_endpoint(member)))
+            .partition(|(_, at)| at.is_some());
+        let (names, endpoints): (Vec<_>, Vec<_>) =
+            reached.into_iter().filter_map(|(name, at)| Some((name, at?))).unzip();
+        if self.endpoints != endpoints {
+            self.each = connect_to(endpoints.clone(), &self.args)?;
+            self.endpoints = endpoints;
+        }
+        let answers = self.each.statuses().await.into_iter().map(|(_, answer)| answer);
+        let silent = unknown.into_iter().map(|(name, _)| {
+            (name, Err(Error::BadConnection("where it listens for clients is not known yet".to_owned())))
+        });
+        Ok(names.into_iter().zip(answers).chain(silent).collect())
+    }
+}
+
+/// What is on the screen.
+#[derive(Default)]
+struct View {
+    answers: Vec<Answer>,
+    news: Option<EventReporter>,
+    events: VecDeque<String>,
+    revision: Option<u64>,
+    /// The latest first.
+    changes: VecDeque<u64>,
+    /// How long a majority takes, in microseconds, the latest first.
+    majority_us: VecDeque<u64>,
+    problem: Option<String>,
+}
+
+impl View {
+    fn take(&mut self, answers: Vec<Answer>, since: Duration) {
+        self.problem = None;
+        let names: Vec<String> = answers.iter().map(|(name, _)| name.clone()).collect();
+        let news = self.news.take().filter(|news| news.names() == names);
+        let mut news = news.unwrap_or_else(|| EventReporter::new(names));
+        let seen: Vec<_> =
+            answers.iter().map(|(_, answer)| answer.as_ref().ok().cloned().map(Into::into)).collect();
+        news.observe(&seen).into_iter().for_each(|line| self.events.push_front(line));
+        self.events.truncate(KEPT);
+        self.news = Some(news);
+        self.answers = answers;
+        let Some(status) = self.leader().or_else(|| self.statuses().next()) else { return };
+        let (revision, majority_us) = (revision(status), p99_us(status, "majority"));
+        let before = self.revision.replace(revision).unwrap_or(revision);
+        let a_second = revision.saturating_sub(before) as f64 / since.as_secs_f64().max(EVERY.as_secs_f64());
+        for (chart, value) in
+            [(&mut self.changes, a_second.round() as u64), (&mut self.majority_us, majority_us)]
+        {
+            chart.push_front(value);
+            chart.truncate(KEPT);
+        }
+    }
+
+    fn statuses(&self) -> impl Iterator<Item = &v1::StatusResponse> {
+        self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
+    }
+
+    fn leader(&self) -> Option<&v1::StatusResponse> {
+        let (name, _) = diagnosis::leader(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers)))?;
+        self.statuses().find(|status| status.name == name)
+    }
+
+    fn summary(&self) -> String {
+        let up = self.statuses().count();
+        let leader = diagnosis::leader(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers)));
+        let leader =
+            leader.map_or_else(|| "nobody leads".to_owned(), |(leader, _)| format!("{leader} leads"));
+        format!("{leader}; {up} of {} members answer", self.answers.len())
+    }
+
+    fn draw(&self, frame: &mut Frame<'_>) {
+        let members = u16::try_from(self.answers.len()).unwrap_or(u16::MAX).saturating_add(3);
+        let [head, table, charts, events, foot] = Layout::vertical([
+            Constraint::Length(1),
+            Constraint::Length(members),
+            Constraint::Length(8),
+            Constraint::Fill(1),
+            Constraint::Length(1),
+        ])
+        .areas(frame.area());
+        let head_line = match &self.problem {
+            Some(problem) => Line::from(problem.as_str()).red(),
+            None => Line::from(self.summary()).bold(),
+        };
+        frame.render_widget(head_line, head);
+        frame.render_widget(self.members(), table);
+        let [changes, majority] = Layout::horizontal([Constraint::Fill(1); 2]).areas(charts);
+        let latest = |chart: &VecDeque<u64>| chart.front().copied().unwrap_or_default();
+        let title = format!(" changes a second: {} ", latest(&self.changes));
+        frame.render_widget(chart(title, &self.changes), changes);
+        let title = format!(" a majority, 99 %: {} ms ", latest(&self.majority_us) as f64 / 1000.0);
+        frame.render_widget(chart(title, &self.majority_us), majority);
+        let happened = self.events.iter().map(|line| Line::from(line.as_str()));
+        let lines = self.findings().into_iter().chain(happened);
+        frame.render_widget(List::new(lines).block(Block::bordered().title(" what has happened ")), events);
+        frame.render_widget(Line::from("q: quit").dim(), foot);
+    }
+
+    /// What is wrong, the worst first.
+    fn findings(&self) -> Vec<Line<'static>> {
+        let findings =
+            diagnosis::diagnose(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers))).into_iter();
+        let line = |finding: Finding| match finding.grade {
+            Grade::Ok => None,
+            Grade::Warning => Some(Line::from(finding.text).yellow()),
+            Grade::Wrong => Some(Line::from(finding.text).red()),
+        };
+        findings.filter_map(line).collect()
+    }
+
+    fn members(&self) -> Table<'_> {
+        let last = self.statuses().map(|status| status.last_index).max().unwrap_or_default();
+        let rows = self.answers.iter().map(|(name, answer)| match answer {
+            Ok(status) => {
+                let disk = if status.disk_full { "full" } else { "ok" };
+                Row::new([
+                    name.clone(),
+                    status.role.clone(),
+                    term(status).to_string(),
+                    (last - status.last_index).to_string(),
+                    status.keys.to_string(),
+                    format!("{} KiB", status.log_size_bytes >> 10),
+                    status.pending_requests.to_string(),
+                    format!("{} ms", p99_us(status, "flush") as f64 / 1000.0),
+                    disk.to_owned(),
+                ])
+            }
+            Err(_) => {
+                Row::new([name.clone(), "does not answer".to_owned()]).style(Style::new().fg(Color::Red))
+            }
+        });
+        let widths = [12, 15, 6, 8, 10, 12, 8, 10, 5].map(Constraint::Length);
+        let titles = ["NAME", "ROLE", "TERM", "LACKS", "KEYS", "LOG", "WAITING", "FLUSH 99 %", "DISK"];
+        Table::new(rows, widths).header(Row::new(titles).bold()).block(Block::bordered())
+    }
+}
+
+fn chart(title: String, values: &VecDeque<u64>) -> Sparkline<'_> {
+    Sparkline::default().data(values).block(Block::bordered().title(title))
+}
+
+fn revision(status: &v1::StatusResponse) -> u64 {
+    status.header.as_ref().map_or(0, |header| header.revision)
+}
+
+fn term(status: &v1::StatusResponse) -> u64 {
+    status.header.as_ref().map_or(0, |header| header.term)
+}
+
+fn p99_us(status: &v1::StatusResponse, stage: &str) -> u64 {
+    status.latencies.iter().find(|latency| latency.stage == stage).map_or(0, |latency| latency.p99_us)
+}
+
+#[cfg(test)]
+mod tests {
+    use ratatui::Terminal;
+    use ratatui::backend::TestBackend;
+
+    use super::*;
+
+    fn status(name: &str, role: &str, revision: u64) -> Answer {
+        let header = Some(v1::Header { term: 3, revision, ..Default::default() });
+        let member = v1::Member { id: 1, name: "n1".to_owned(), ..Default::default() };
+        let (name, role) = (name.to_owned(), role.to_owned());
+        let answer = v1::StatusResponse {
+            header,
+            name: name.clone(),
+            role,
+            leader_id: 1,
+            members: vec![member],
+            last_index: revision,
+            ..Default::default()
+        };
+        (name, Ok(answer))
+    }
+
+    fn screen(view: &View) -> String {
+        let mut terminal = Terminal::new(TestBackend::new(110, 30)).unwrap();
+        terminal.draw(|frame| view.draw(frame)).unwrap();
+        terminal.backend().to_string()
+    }
+
+    #[test]
+    fn a_member_that_falls_silent_and_the_changes_a_second_are_on_the_screen() {
+        let mut view = View::default();
+        let three = |revision| vec![status("n1", "leader", revision), status("n2", "follower", revision - 7)];
+        view.take(three(100), Duration::ZERO);
+        view.take(three(400), Duration::from_secs(2));
+        let shown = screen(&view);
+        for words in
+            ["n1 leads; 2 of 2 members answer", "changes a second: 150", "n1 leads (term 3)", "follower"]
+        {
+            assert!(shown.contains(words), "{words:?} is missing:\n{shown}");
+        }
+        let silent = ("n2".to_owned(), Err(Error::BadConnection("refused".to_owned())));
+        view.take(vec![status("n1", "leader", 400), silent], EVERY);
+        let shown = screen(&view);
+        for words in ["1 of 2 members answer", "does not answer", "n2 is down", "changes a second: 0"] {
+            assert!(shown.contains(words), "{words:?} is missing:\n{shown}");
+        }
+    }
+
+    #[test]
+    fn q_escape_and_ctrl_c_end_it() {
+        let plain = KeyModifiers::NONE;
+        assert!(is_end(KeyCode::Char('q'), plain) && is_end(KeyCode::Esc, plain));
+        assert!(is_end(KeyCode::Char('c'), KeyModifiers::CONTROL) && !is_end(KeyCode::Char('c'), plain));
+    }
+}
