@@ -16,31 +16,30 @@ RUN mkdir /build && cp Cargo.toml Cargo.lock /build \
            crate="/build/$(dirname "$manifest")" \
            && mkdir -p "$crate/src" && cp "$manifest" "$crate" && touch "$crate/src/lib.rs" || exit 1; \
        done \
-    && cd /build && echo 'fn main() {}' | tee build.rs src/main.rs > proof/sim/src/main.rs
+    && cd /build && echo 'fn main() {}' | tee crates/proto/build.rs src/main.rs > proof/sim/src/main.rs
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /build
 
 # With an explicit target, the flags apply only to the program. Build scripts and procedural macros must stay dynamic.
 ENV RUSTFLAGS="-C target-feature=+crt-static" CARGO_TERM_COLOR=never
-# What is packaged is built with more patience than what people build for themselves.
-ENV CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 
 # Build the dependencies first, with the empty sources: only a change of a manifest or the lock file rebuilds this layer.
 # A manifest must give the `path` of each bench, test or example that it declares, or cargo looks for the file here.
 # Then remove the artefacts of the empty crates, or cargo would consider them newer than the sources that come next.
 COPY --from=manifests /build ./
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --locked --release --bin lograft --target "$target" \
+    && cargo build --locked --profile dist --bin lograft --target "$target" \
     && for crate in $(sed -n 's/^name = "\(lograft[a-z-]*\)"$/\1/p' Cargo.toml crates/*/Cargo.toml | sort -u); do \
-           cargo clean --release --package "$crate" --target "$target" && cargo clean --release --package "$crate"; \
+           cargo clean --profile dist --package "$crate" --target "$target" \
+           && cargo clean --profile dist --package "$crate"; \
        done \
-    && rm -r src build.rs crates proof
+    && rm -r src crates proof
 
 COPY . .
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
-    && cargo build --locked --release --bin lograft --target "$target" \
-    && cp "target/$target/release/lograft" /lograft \
+    && cargo build --locked --profile dist --bin lograft --target "$target" \
+    && cp "target/$target/dist/lograft" /lograft \
     && mkdir -p -m 700 /data/lograft /data/certs \
     && mkdir -m 700 /data/certs/n1 /data/certs/n2 /data/certs/n3 /data/certs/admin
 

@@ -1,8 +1,10 @@
-//! Rules that Cargo, the compiler and clippy cannot check: no paths of anyone's machine, and the width of the
-//! documentation.
+//! Rules that Cargo, the compiler and clippy cannot check: no paths of anyone's machine, the width of the
+//! documentation, and indirect dependencies.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 /// Prefixes of paths that exist on one machine only, split up so that this file contains none.
 const MACHINE_PATHS: [&str; 6] = [
@@ -54,6 +56,31 @@ fn is_too_wide(name: &str, line: &str) -> bool {
         && line.chars().count() > MAX_DOC_COLUMNS
         && !line.starts_with(['|', '[', '$', ' '])
         && !line.contains("](")
+}
+
+/// The names of the crates that a package needs at run time, directly or not.
+fn dependencies(package: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--frozen", "--edges", "normal", "--prefix", "none", "--package", package])
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).expect("cargo prints text");
+    tree.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn dependencies_point_one_way() {
+    const WIRE: &[&str] = &["axum", "lograft-client", "lograft-net", "lograft-proto", "prost", "tonic"];
+    let rules =
+        [("lograft-server", &["lograft-client"][..]), ("lograft-actor", WIRE), ("lograft-config", WIRE)];
+    for (package, forbidden) in rules {
+        let needed = dependencies(package);
+        assert!(needed.contains("lograft-raft"), "indirect dependencies are listed: {needed:?}");
+        for name in forbidden {
+            assert!(!needed.contains(*name), "{package} depends on {name}");
+        }
+    }
 }
 
 #[test]
