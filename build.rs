@@ -1,5 +1,5 @@
 //! The build script of `crates/proto`, which links to this file and to `proto/`. It compiles the messages, their gRPC
-//! clients and servers and their JSON, in pure Rust.
+//! clients and their JSON, in pure Rust.
 //!
 //! The crate's `src/json.rs` states the rules of the JSON, and includes what is generated here. The lists below hold the
 //! exceptions.
@@ -94,29 +94,15 @@ fn main() -> Result<(), Box<dyn Error>> {
     // Keys and values are shared, not copied: bytes fields become `bytes::Bytes`.
     tonic_build::configure().build_server(false).bytes(".lograft.v1").compile_fds(descriptors)?;
     if env::var_os("CARGO_FEATURE_SERVER").is_some() {
-        compile_servers(&out)?;
+        compile_peer_protocol(&out)?;
     }
     Ok(())
 }
 
-/// Generates what only a node needs: the servers of the client port, and the peer protocol.
-fn compile_servers(out: &Path) -> Result<(), Box<dyn Error>> {
-    let descriptors = protox::compile(PROTOS, ["proto"])?;
-    let services = descriptors.file.iter().flat_map(|file| &file.service);
-    let methods = services.flat_map(|service| {
-        service.method.iter().map(|method| format!("{}/{}", service.name(), method.name()))
-    });
-    fs::write(out.join("methods.rs"), format!("{:?}", methods.collect::<Vec<_>>()))?;
-    let (servers, peers) = (out.join("servers"), out.join("peers"));
-    fs::create_dir_all(&servers)?;
+/// Generates the peer protocol, which only a node needs.
+fn compile_peer_protocol(out: &Path) -> Result<(), Box<dyn Error>> {
+    let peers = out.join("peers");
     fs::create_dir_all(&peers)?;
-    tonic_build::configure()
-        .build_client(false)
-        .out_dir(servers)
-        .extern_path(".lograft.v1", "crate::v1")
-        // Watches share the encoding of an event.
-        .extern_path(".lograft.v1.WatchResponse", "crate::EncodedWatchResponse")
-        .compile_fds(descriptors)?;
     let peer_descriptors = protox::compile([PEER_PROTO], ["proto"])?;
     tonic_build::configure().out_dir(peers).bytes(".lograft.v1").compile_fds(peer_descriptors)?;
     Ok(())

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::exit::{Code, Failure};
 use super::output;
 use crate::cli::authority::{self, ADMIN, Authority, Folders, Pair, VALID_DAYS, days};
-use lograft_config::check_name;
+use lograft_types::check_name;
 
 pub(super) const CERT_NOTES: &str = "\
 Examples:

@@ -43,6 +43,12 @@ impl Tenant {
         Self(if named == 0 { node.get() } else { named })
     }
 
+    /// A separate tenant for one kind of this tenant's requests. Lane 0 is the tenant itself.
+    #[must_use]
+    pub const fn lane(self, lane: u64) -> Self {
+        Self(self.0 ^ lane.rotate_right(8))
+    }
+
     /// What another node is told.
     pub const fn get(self) -> u64 {
         self.0
@@ -125,13 +131,22 @@ impl Pool {
         is_taken.then(|| Share { pool: Arc::clone(self), tenant, amount })
     }
 
+    /// How much all tenants hold.
+    pub fn used(&self) -> usize {
+        self.taken().total
+    }
+
+    /// Takes a share if [`Self::wait`] would not have to wait for it.
+    pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<Share> {
+        let is_taken = self.taken().take_in_turn(self.size, tenant, amount);
+        is_taken.then(|| Share { pool: Arc::clone(self), tenant, amount })
+    }
+
     /// Waits for a share; `None`: there was none by `until`.
     pub async fn wait(self: &Arc<Self>, tenant: Tenant, amount: usize, until: Instant) -> Option<Share> {
         let given = {
             let mut taken = self.taken();
-            // Nobody overtakes those of the same tenant, or one who has nothing yet.
-            let may_take = !taken.waiting.contains_key(&tenant) && !taken.has_newcomer();
-            if may_take && taken.take(self.size, tenant, amount) {
+            if taken.take_in_turn(self.size, tenant, amount) {
                 return Some(Share { pool: Arc::clone(self), tenant, amount });
             }
             let (give, given) = oneshot::channel();
@@ -224,6 +239,11 @@ impl Occupancy {
             *self.by_tenant.entry(tenant).or_default() += amount;
         }
         is_there
+    }
+
+    /// Takes this much, unless that would overtake a waiter of the same tenant, or of one that holds nothing yet.
+    fn take_in_turn(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
+        !self.waiting.contains_key(&tenant) && !self.has_newcomer() && self.take(size, tenant, amount)
     }
 
     /// Whether a tenant has nothing yet.

@@ -133,7 +133,8 @@ impl Call {
             let frame = match body.next().now_or_never() {
                 Some(frame) => frame,
                 None => {
-                    let deadline = deadline.get_or_insert_with(|| Instant::now() + Duration::from_millis(timeout_ms));
+                    let deadline =
+                        deadline.get_or_insert_with(|| Instant::now() + Duration::from_millis(timeout_ms));
                     Box::pin(timeout_at(*deadline, body.next())).await.map_err(|_| {
                         let message = format!("not applied: the body did not arrive within {timeout_ms} ms");
                         Error::rejected(Reason::RequestTimeout, message)

@@ -3,13 +3,10 @@
 use std::collections::HashMap;
 
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
-use lograft_service::{Detail, Error, Reason};
+use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
-
-/// The most bytes of a library's message that are kept before, and after, its `expected` part.
-const MAX_PART_BYTES: usize = 200;
 
 pub(crate) const fn code(error: &Error) -> Code {
     match error.reason {
@@ -96,7 +93,7 @@ pub(crate) fn from_status(status: &Status) -> Error {
 /// A parser's message, without more than 200 bytes of the input that it may quote.
 pub(crate) fn shorten(message: &str) -> String {
     let (found, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
-    let cut = |part: &str| match part.floor_char_boundary(MAX_PART_BYTES) {
+    let cut = |part: &str| match part.floor_char_boundary(MAX_QUOTED_BYTES) {
         end if end < part.len() => format!("{}…", &part[..end]),
         _ => part.to_owned(),
     };

@@ -162,7 +162,8 @@ pub(crate) fn metric_labels() -> impl Iterator<Item = &'static str> {
 
 pub(crate) fn serve(session: Session, request: Request<Body>) -> BoxFuture<'static, Served> {
     let path = request.uri().path();
-    if let Some(method) = METHODS.iter().find(|method| method.path == path && session.serves(method.audience)) {
+    if let Some(method) = METHODS.iter().find(|method| method.path == path && session.serves(method.audience))
+    {
         return (method.handler)(Incoming { session, method, request });
     }
     let port = if session.is_observer { "this port: it is for observers" } else { "this port" };
@@ -193,7 +194,8 @@ mod tests {
         let described: Vec<_> = services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
         for method in &described {
             let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-            let row = METHODS.iter().find(|row| row.path == path).unwrap_or_else(|| panic!("{path} has no row"));
+            let row =
+                METHODS.iter().find(|row| row.path == path).unwrap_or_else(|| panic!("{path} has no row"));
             let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
                 (false, false) => Kind::Unary,
                 (false, true) => Kind::ServerStream,

@@ -9,6 +9,9 @@
 mod call;
 mod decode_guard;
 mod error;
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
 pub mod grpc;
 pub mod http;
 #[cfg(any(test, fuzzing, feature = "testing"))]
@@ -93,7 +96,11 @@ impl FrontEnd {
 impl Session {
     /// Serves one request.
     pub fn serve(&self, request: Request<Body>) -> BoxFuture<'static, Served> {
-        if grpc::is_grpc(&request) { grpc::serve(self.clone(), request) } else { http::serve(self.clone(), request) }
+        if grpc::is_grpc(&request) {
+            grpc::serve(self.clone(), request)
+        } else {
+            http::serve(self.clone(), request)
+        }
     }
 
     /// See [`Connection::is_saturated`].

@@ -25,14 +25,17 @@ type TextOrBytes = (String, Bytes);
 
 fn either(field: &str, (text, bytes): TextOrBytes) -> Result<Bytes, Error> {
     match (text.is_empty(), bytes.is_empty()) {
-        (false, false) => Err(Error::invalid(format!("{field} and {field}_bytes are both given: give one of them"))),
+        (false, false) => {
+            Err(Error::invalid(format!("{field} and {field}_bytes are both given: give one of them")))
+        }
         (false, true) => Ok(text.into()),
         (true, _) => Ok(bytes),
     }
 }
 
 fn text_or_bytes(bytes: &Bytes) -> TextOrBytes {
-    str::from_utf8(bytes).map_or_else(|_| (String::new(), bytes.clone()), |text| (text.to_owned(), Bytes::new()))
+    str::from_utf8(bytes)
+        .map_or_else(|_| (String::new(), bytes.clone()), |text| (text.to_owned(), Bytes::new()))
 }
 
 /// A prefix or a bound, which may be empty.
@@ -43,7 +46,12 @@ fn bound(field: &str, given: TextOrBytes, limits: &Limits) -> Result<Bytes, Erro
 }
 
 /// The keys that begin with `prefix`, from `start` on and before `end`. An empty one does not restrict the range.
-fn key_range(prefix: TextOrBytes, start: TextOrBytes, end: TextOrBytes, limits: &Limits) -> Result<KeyRange, Error> {
+fn key_range(
+    prefix: TextOrBytes,
+    start: TextOrBytes,
+    end: TextOrBytes,
+    limits: &Limits,
+) -> Result<KeyRange, Error> {
     let (prefix, start) = (bound("prefix", prefix, limits)?, bound("start", start, limits)?);
     let end = Some(bound("end", end, limits)?).filter(|end| !end.is_empty());
     Ok(KeyRange::prefix(&prefix).and(&KeyRange { start, end }))

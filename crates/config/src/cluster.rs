@@ -1,5 +1,6 @@
 //! `--initial-cluster`: who the first members are, and whether this node's other settings agree.
 
+use lograft_types::{advertised, check_name};
 use std::collections::BTreeMap;
 
 use super::HttpUrl;
@@ -31,57 +32,6 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
         }
     }
     Ok(Some(members))
-}
-
-/// Checks a node's name.
-pub fn check_name(name: &str) -> Result<(), String> {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
-    let good = (1..=64).contains(&name.len()) && name.bytes().all(fits) && !name.starts_with(['.', '-']);
-    if good {
-        return Ok(());
-    }
-    Err(format!(
-        "{name:?} is not a name: 1 to 64 letters, digits, '-', '_' and '.', not beginning with '-' or '.'"
-    ))
-}
-
-/// Reads a URL at which others reach a node.
-pub fn advertised(text: &str) -> Result<HttpUrl, String> {
-    let url = HttpUrl::parse(text)?;
-    if url.is_unspecified() {
-        return Err(format!(
-            "nobody can reach {url}: advertise an address or a name that others can connect to"
-        ));
-    }
-    Ok(url)
-}
-
-/// The most URLs at which peers reach a member. They try them in turn.
-pub const MAX_PEER_URLS: usize = 4;
-
-/// Checks a member's peer URLs by the same rules as the URLs that a node advertises. Returns them as nodes spell them.
-///
-/// # Errors
-/// A message that says what is wrong.
-pub fn check_peer_urls(of: &str, urls: &[String]) -> Result<Vec<String>, String> {
-    if urls.is_empty() {
-        let message =
-            format!("{of} has no peer URL: give one at which the other members reach it, http://HOST:PORT");
-        return Err(message);
-    }
-    if urls.len() > MAX_PEER_URLS {
-        let message = format!("{of} has {} peer URLs, the limit is {MAX_PEER_URLS}", urls.len());
-        return Err(message);
-    }
-    let mut spelled: Vec<String> = Vec::new();
-    for url in urls {
-        let url = advertised(url)?.to_string();
-        if spelled.contains(&url) {
-            return Err(format!("{url} is given twice for {of}"));
-        }
-        spelled.push(url);
-    }
-    Ok(spelled)
 }
 
 /// The setting that says how the others reach this node.

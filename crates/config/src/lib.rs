@@ -38,7 +38,6 @@ mod size;
 #[cfg(test)]
 mod tests;
 
-pub use cluster::{MAX_PEER_URLS, advertised, check_name, check_peer_urls};
 pub use duration::parse_duration;
 pub use error::ConfigError;
 pub use identity::{NewIdentity, StoredIdentity};

@@ -8,11 +8,12 @@ use humantime::format_duration;
 use lograft_node::limits::Limits;
 
 use super::HttpUrl;
-use super::cluster::{ADVERTISE_PEER, InitialCluster, advertised, check_name, initial_cluster, peer_url};
+use super::cluster::{ADVERTISE_PEER, InitialCluster, initial_cluster, peer_url};
 use super::error::ConfigError;
 use super::layers::Layers;
 use super::limits;
 use super::settings::SETTINGS;
+use lograft_types::{advertised, check_name};
 
 /// Everything a node needs to know before it starts, checked.
 ///

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::slice;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use lograft_types::Revision;
@@ -42,8 +42,6 @@ pub struct Change {
     pub stored: Option<Arc<VersionedValue>>,
     /// What it held before, if that is known.
     pub prev: Option<Arc<VersionedValue>>,
-    /// The change as it is sent: made for the first who is told of it, and shared by all others.
-    pub encoded: OnceLock<Bytes>,
 }
 
 impl Change {

@@ -1,7 +1,7 @@
 //! Lograft's wire format: the generated messages of package `lograft.v1`, their gRPC clients, their JSON form and the
 //! names of headers.
 //!
-//! The feature `server` adds what only a node needs: the gRPC servers and the peer protocol.
+//! The feature `server` adds what only a node needs: the peer protocol.
 
 #![forbid(unsafe_code)]
 
@@ -11,8 +11,6 @@ pub mod json;
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic)]
 pub mod v1 {
     tonic::include_proto!("lograft.v1");
-    #[cfg(feature = "server")]
-    include!(concat!(env!("OUT_DIR"), "/servers/lograft.v1.rs"));
     #[cfg(feature = "server")]
     include!(concat!(env!("OUT_DIR"), "/peers/lograft.v1.rs"));
 }
@@ -41,33 +39,5 @@ pub const CLUSTER_ID: &str = "lograft-cluster-id";
 /// Metadata of a request that some members do not understand yet: its value is `true`.
 pub const NEEDS_UPGRADE: &str = "lograft-needs-upgrade";
 
-/// A [`v1::WatchResponse`] as a node sends it. The events are encoded already: once, for all who watch.
-#[cfg(feature = "server")]
-#[derive(Clone, PartialEq, prost::Message)]
-pub struct EncodedWatchResponse {
-    /// See [`v1::WatchResponse::header`].
-    #[prost(message, optional, tag = "1")]
-    pub header: Option<v1::Header>,
-    /// Each a [`v1::Event`].
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    pub events: Vec<bytes::Bytes>,
-    /// See [`v1::WatchResponse::net`].
-    #[prost(bool, tag = "3")]
-    pub net: bool,
-    /// See [`v1::WatchResponse::complete_revision`].
-    #[prost(uint64, tag = "4")]
-    pub complete_revision: u64,
-    /// See [`v1::WatchResponse::restart`].
-    #[prost(bool, tag = "5")]
-    pub restart: bool,
-    /// See [`v1::WatchResponse::position`].
-    #[prost(string, tag = "6")]
-    pub position: String,
-}
-
 /// The compiled protos, for server reflection.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/lograft_descriptor.bin"));
-
-/// The methods of the client port, such as `Kv/Set`.
-#[cfg(feature = "server")]
-pub const METHODS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/methods.rs"));

@@ -188,7 +188,11 @@ impl Connection {
     }
 
     /// Reserves memory for a request whose head takes `head_bytes`.
-    pub(crate) fn reserve(self: &Arc<Self>, account: Account, head_bytes: usize) -> Result<Reservation, Error> {
+    pub(crate) fn reserve(
+        self: &Arc<Self>,
+        account: Account,
+        head_bytes: usize,
+    ) -> Result<Reservation, Error> {
         let request = self.take(account, REQUEST_OVERHEAD_BYTES + head_bytes)?;
         self.calls.fetch_add(usize::from(!account.is_stream), Ordering::Relaxed);
         let held = Mutex::new(Held { request, body_bytes: 0, response: ResponsePermit::default() });
@@ -198,7 +202,8 @@ impl Connection {
     fn take(&self, account: Account, bytes: usize) -> Result<Share, Error> {
         let (admission, tenant) = (&self.admission, account.lane());
         if account.is_anonymous {
-            let exhausted = || Error::overloaded("the memory for unauthenticated requests", ANONYMOUS_POOL_BYTES);
+            let exhausted =
+                || Error::overloaded("the memory for unauthenticated requests", ANONYMOUS_POOL_BYTES);
             return admission.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
         if account.is_stream {
@@ -275,12 +280,17 @@ impl Reservation {
     /// Reserves memory for a response if it is available now and no earlier request is waiting for it.
     pub(crate) fn try_reserve_response(&self, bytes: usize) -> Option<ResponsePermit> {
         let Some((pool, bytes)) = self.response_cost(bytes) else { return Some(ResponsePermit::default()) };
-        let own = Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
+        let own =
+            Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
         Some(ResponsePermit(Some((own, pool.take_in_turn(self.0.account.lane(), bytes)?))))
     }
 
     /// Waits until `deadline` for memory for a response. The caller must hold no other permit meanwhile.
-    pub(crate) async fn reserve_response(&self, bytes: usize, deadline: Instant) -> Result<ResponsePermit, Error> {
+    pub(crate) async fn reserve_response(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<ResponsePermit, Error> {
         let Some((pool, bytes)) = self.response_cost(bytes) else { return Ok(ResponsePermit::default()) };
         let connection = &self.0.connection;
         let permit = async {
@@ -310,7 +320,10 @@ impl Reservation {
     }
 
     /// Waits until fewer than [`MAX_EXECUTING`] requests of this connection are in the node.
-    pub(crate) async fn execution_slot(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, RequestError> {
+    pub(crate) async fn execution_slot(
+        &self,
+        deadline: Instant,
+    ) -> Result<OwnedSemaphorePermit, RequestError> {
         let slots = &self.0.connection.executing;
         if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
             return Ok(slot);

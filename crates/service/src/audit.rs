@@ -142,7 +142,10 @@ impl Audit {
 
 fn announce(log: &AuditLog, context: &RequestContext, event: &AuditEvent) -> Result<(), Error> {
     log.announce(context.reservation.remote().address, event).map_err(|blocker| {
-        Error::rejected(Reason::AuditUnavailable, format!("not applied: {blocker}: ask another node meanwhile"))
+        Error::rejected(
+            Reason::AuditUnavailable,
+            format!("not applied: {blocker}: ask another node meanwhile"),
+        )
     })
 }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{
-    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Signer, Store, Token, User,
+    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Signer, Store,
+    Token, User,
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
-use lograft_types::{Reason, check_name, token};
+use lograft_os::clock::date;
+use lograft_types::{Reason, token};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
@@ -34,23 +36,30 @@ impl Service {
     /// The principal is no operator, or no leader in time.
     pub async fn show_auth(&self, context: &RequestContext) -> Result<Reply<AuthOverview>, Error> {
         let (header, store) = self.view_as_operator(context).await?;
-        context.reserve_response(MAX_ACCESS_BYTES).await?;
+        context.reserve_response(MAX_ACCESS_BYTES as usize).await?;
         let usage = self.quota_usage(&store).map(|(role, _, used)| (role.clone(), used)).collect();
         Ok(Reply { header, value: AuthOverview { access: Arc::clone(store.access()), usage } })
     }
 
-    /// Makes one change. A new token is dated by this node. A token to remove may be given by the first 12 digits of its
-    /// SHA-256, and without its user.
+    /// Makes one change. A new token is dated by this node: its `expires_s` is taken as the seconds from now. A token to
+    /// remove may be given by the first 12 digits of its SHA-256, and without its user.
     ///
     /// # Errors
     /// The principal is no operator, the change names something that does not exist, or it would lock out the principal or
     /// all operators.
-    pub async fn change_auth(&self, context: &RequestContext, mut change: AccessChange) -> Result<Header, Error> {
+    pub async fn change_auth(
+        &self,
+        context: &RequestContext,
+        mut change: AccessChange,
+    ) -> Result<Header, Error> {
         self.validate_change(&change)?;
         let (_, store) = self.view_as_operator(context).await.map_err(Error::not_applied)?;
         match &mut change {
             AccessChange::Enable => check_no_lockout(context, store.access())?,
-            AccessChange::AddToken { created_s, .. } => *created_s = now_s(),
+            AccessChange::AddToken { created_s, expires_s, .. } => {
+                *created_s = now_s();
+                *expires_s = if *expires_s == 0 { 0 } else { created_s.saturating_add(*expires_s) };
+            }
             AccessChange::RemoveToken { user, sha256 } => {
                 (*user, *sha256) = find_token(store.access(), user, sha256)?;
                 if matches!(&context.principal, Principal::Token(own) if **own == **sha256) {
@@ -79,7 +88,8 @@ impl Service {
         let Some((operator, _)) = store.guard().and_then(|access| access.operators().next()) else {
             return Ok(false);
         };
-        let command = Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
+        let command =
+            Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
         let describe = |effect: Option<&Effect>| {
             (!matches!(effect, Some(Effect::Refused(_)))).then(AuditEvent::auth_force_disabled)
         };
@@ -96,7 +106,11 @@ impl Service {
     ) -> impl Iterator<Item = (&'a String, Resources, Resources)> {
         let roles = store.access().roles.iter().filter(|(_, role)| !role.quota.is_nothing());
         roles.map(|(name, role)| {
-            (name, role.quota, Resources { watches: self.role_watches(store.access(), name), ..store.resources_of(name) })
+            (
+                name,
+                role.quota,
+                Resources { watches: self.role_watches(store.access(), name), ..store.resources_of(name) },
+            )
         })
     }
 
@@ -113,7 +127,9 @@ impl Service {
     }
 
     fn validate_change(&self, change: &AccessChange) -> Result<(), Error> {
-        let digest = |sha256: &str, min_digits| match sha256.len() >= min_digits && token::begins_digest(sha256) {
+        let digest = |sha256: &str, min_digits| match sha256.len() >= min_digits
+            && token::begins_digest(sha256)
+        {
             true => Ok(()),
             false => Err(Error::invalid(
                 "that is no token: one is known by its SHA-256 in hexadecimal; to remove it, the first 12 digits are enough",
@@ -121,10 +137,12 @@ impl Service {
         };
         match change {
             AccessChange::SetRole { name, role } => {
-                role.keys.iter().try_for_each(|keys| validate::bound("prefix", &keys.prefix, self.limits()))?;
-                check_name(name).map_err(Error::invalid)
+                role.keys
+                    .iter()
+                    .try_for_each(|keys| validate::bound("prefix", &keys.prefix, self.limits()))?;
+                validate::name(name)
             }
-            AccessChange::SetUser { name, .. } => check_name(name).map_err(Error::invalid),
+            AccessChange::SetUser { name, .. } => validate::name(name),
             AccessChange::AddToken { sha256, .. } => digest(sha256, token::DIGEST_CHARS),
             AccessChange::RemoveToken { sha256, .. } => digest(sha256, token::ID_CHARS),
             AccessChange::Enable
@@ -144,9 +162,15 @@ fn check_no_lockout(context: &RequestContext, access: &Arc<Access>) -> Result<()
             let operators: Vec<_> = access.operators().map(|(name, _)| name.as_str()).collect();
             let advice = match operators.is_empty() {
                 true => "give a user a role that is operator first".to_owned(),
-                false => format!("send this with a token or a certificate of an operator: {}", operators.join(", ")),
+                false => format!(
+                    "send this with a token or a certificate of an operator: {}",
+                    operators.join(", ")
+                ),
             };
-            Err(Error::rejected(Reason::WouldLockOut, format!("not applied: you would lock yourself out: {advice}")))
+            Err(Error::rejected(
+                Reason::WouldLockOut,
+                format!("not applied: you would lock yourself out: {advice}"),
+            ))
         }
     }
 }

@@ -84,10 +84,10 @@ impl Permission<'_> {
         let missing = match self {
             Self::Authenticated => None,
             Self::Read(range) => access.lacks(user, Right::Read(range.clone())),
-            Self::Txn(txn) => access.lacks_for_txn(user, txn),
-            Self::Write(command) => {
-                access.lacks_for(user, command).or_else(|| access.lacks_any_write(user, command))
-            }
+            Self::Txn(txn) => access.lacks_for_txn(user, txn, lograft_types::level::RIGHTS),
+            Self::Write(command) => access
+                .lacks_for(user, command, lograft_types::level::RIGHTS)
+                .or_else(|| access.lacks_any_write(user, command)),
             Self::GrantLeases => access.lacks(user, Right::Lease),
             Self::Observe => access.lacks(user, Right::Observe),
             Self::Backup => access.lacks(user, Right::Backup),
@@ -154,7 +154,11 @@ impl Authorizer {
     ///
     /// # Errors
     /// A denial, whose outcome is unknown if an earlier attempt with the same request id may have been applied.
-    pub(crate) async fn authorize_write(&self, context: &RequestContext, command: Command) -> Result<Command, Error> {
+    pub(crate) async fn authorize_write(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Command, Error> {
         let signer = |auth: Option<Arc<Access>>, command: &Command| {
             let user = Permission::Write(command).check(context, auth.as_ref())?;
             Ok(user.map(|user| context.principal.signer(user)))

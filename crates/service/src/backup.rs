@@ -19,7 +19,10 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use lograft_actor::snapshot_files::Pace;
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
-use lograft_node::{ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, database_lines};
+use lograft_node::{
+    ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, database_lines,
+};
+use lograft_os::clock::today;
 use lograft_storage::HostOs;
 use lograft_storage::database::{
     BackupStamp, DatabaseBytes, DatabaseError, DatabaseHeader, DatabaseStream, SnapshotId,
@@ -109,7 +112,8 @@ impl Service {
     /// The principal may not take backups, or [`Reason::SnapshotFailed`].
     pub async fn snapshot(&self, context: &RequestContext) -> Result<Reply<SnapshotInfo>, Error> {
         self.0.authorizer.authorize(context, Permission::Backup, Freshness::ConfirmDenial).await?;
-        let (response, value) = within_client_deadline(context, async { Ok(self.write_snapshot(context).await?) }).await?;
+        let (response, value) =
+            within_client_deadline(context, async { Ok(self.write_snapshot(context).await?) }).await?;
         self.0.authorizer.authorize_in(context, response.guard.as_ref(), Permission::Backup)?;
         Ok(Reply { header: response.header, value })
     }
@@ -124,7 +128,9 @@ impl Service {
         let freshness = if options.serializable { Freshness::Local } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Backup, freshness).await?;
         let Ok(permit) = Arc::clone(&self.0.backups).try_acquire_owned() else {
-            let message = format!("this node serves {MAX_BACKUPS} backups already: ask another node, or try again later");
+            let message = format!(
+                "this node serves {MAX_BACKUPS} backups already: ask another node, or try again later"
+            );
             return Err(Error::new(Reason::Overloaded, message));
         };
         let (response, contents) = within_client_deadline(context, self.open_snapshot(context)).await?;
@@ -143,12 +149,22 @@ impl Service {
             drop(permit);
         });
         let chunks = receive_chunks(receiver, size_bytes, self.0.timing.backup_stall);
-        Ok(Backup { header, index, size_bytes, chunks: self.while_authorized(context, StreamPermission::Backup, chunks) })
+        Ok(Backup {
+            header,
+            index,
+            size_bytes,
+            chunks: self.while_authorized(context, StreamPermission::Backup, chunks),
+        })
     }
 
-    async fn write_snapshot(&self, context: &RequestContext) -> Result<(ClientResponse, SnapshotInfo), RequestError> {
+    async fn write_snapshot(
+        &self,
+        context: &RequestContext,
+    ) -> Result<(ClientResponse, SnapshotInfo), RequestError> {
         let response = self.0.node.request(&context.next_step(), ClientRequest::Snapshot).await?;
-        let ResponseBody::Snapshot(info) = response.body else { unreachable!("the response to a Snapshot is a file") };
+        let ResponseBody::Snapshot(info) = response.body else {
+            unreachable!("the response to a Snapshot is a file")
+        };
         Ok((response, info))
     }
 
@@ -167,7 +183,8 @@ impl Service {
             match blocking(move || files.open_file(info.id)).await {
                 Ok(file) => {
                     let (index, revision) = (file.header().last.index, file.header().revision);
-                    let (size_bytes, source) = (file.size_bytes(), Source::File(file.id(), file.into_bytes()));
+                    let (size_bytes, source) =
+                        (file.size_bytes(), Source::File(file.id(), file.into_bytes()));
                     return Ok((response, Contents { index, revision, size_bytes, source }));
                 }
                 Err(error) if attempts == OPEN_ATTEMPTS => return Err(failed(&error)),
@@ -185,7 +202,8 @@ impl Service {
     /// The size is known only after encoding, so the store is encoded twice.
     async fn open_store(&self, context: &RequestContext) -> Result<(ClientResponse, Contents), Error> {
         let mut response = self.0.node.request(&context.next_step(), ClientRequest::Export).await?;
-        let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached) else {
+        let ResponseBody::Exported(exported) = std::mem::replace(&mut response.body, ResponseBody::Reached)
+        else {
             return Err(Error::unexpected_response());
         };
         let contents = blocking(move || {
@@ -195,13 +213,23 @@ impl Service {
                 bytes.clear();
             }
             let source = Source::Memory(encode(&header, &store));
-            Ok(Contents { index: header.last.index, revision: header.revision, size_bytes: counted.bytes(), source })
+            Ok(Contents {
+                index: header.last.index,
+                revision: header.revision,
+                size_bytes: counted.bytes(),
+                source,
+            })
         });
         Ok((response, contents.await.map_err(|error: DatabaseError| failed(&error))?))
     }
 
     /// Sends the contents and then the stamp, until the client has taken everything, disconnects or stalls.
-    async fn send_chunks(&self, contents: Contents, stamp: Vec<u8>, chunks: mpsc::Sender<Result<Bytes, Error>>) {
+    async fn send_chunks(
+        &self,
+        contents: Contents,
+        stamp: Vec<u8>,
+        chunks: mpsc::Sender<Result<Bytes, Error>>,
+    ) {
         let (mut pace, mut offset, stall) = (Pace::new(BYTES_PER_SECOND), 0, self.0.timing.backup_stall);
         let Contents { size_bytes, mut source, .. } = contents;
         while offset < size_bytes {
@@ -277,5 +305,8 @@ fn failed(error: &DatabaseError) -> Error {
 }
 
 fn aborted(stall: Duration) -> Error {
-    Error::new(Reason::BackupAborted, format!("backup aborted: the client read nothing for {} s", stall.as_secs()))
+    Error::new(
+        Reason::BackupAborted,
+        format!("backup aborted: the client read nothing for {} s", stall.as_secs()),
+    )
 }

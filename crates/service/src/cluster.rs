@@ -11,13 +11,14 @@ use lograft_actor::metrics::Stage;
 use lograft_actor::shared_answer::SharedAnswer;
 use lograft_actor::tasks::blocking;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
+use lograft_os::clock::today;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout_at};
 
 use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
-use crate::{Error, Reply, RequestContext, Service, auth, quote};
+use crate::{Error, Reply, RequestContext, Service, auth, quote, validate};
 
 /// What the service needs from the server around it.
 pub trait Environment: Debug + Send + Sync {
@@ -93,15 +94,17 @@ impl Service {
     pub async fn status_for_peer(&self) -> Result<NodeStatus, Error> {
         let node = self.status_with_blockers().await?;
         let files = self.0.files.clone();
-        let disk_usage = if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
+        let disk_usage =
+            if node.disk_full { blocking(move || file_system::usage(files.dir())).await } else { None };
         let mut warnings = self.0.environment.warnings();
         warnings.extend(self.0.node.auth().and_then(|access| auth::expiry_warning(&access)));
-        let latencies = Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
+        let latencies =
+            Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
         let (version, ports) = (self.version(), self.0.environment.ports());
         Ok(NodeStatus { node, version, ports, warnings, latencies, clock: today(), disk_usage })
     }
 
-    /// Checks that the node serves linearizable reads and accepts every kind of request. It needs no authentication.
+    /// Checks that the node serves linearizable reads and is not about to commit the first configuration. It needs no authentication.
     ///
     /// # Errors
     /// Why it does not.
@@ -110,8 +113,12 @@ impl Service {
             return Err(RequestError::ShuttingDown.into());
         }
         self.0.node.request(context, ClientRequest::Barrier).await?;
-        if self.handle().status().await?.configuration_index == LogIndex::ZERO {
-            let message = "the cluster is new, and takes only plain writes for a moment: try again";
+        let status = self.handle().status().await?;
+        // The first configuration waits for a member that has never run, but a majority can serve meanwhile.
+        if status.configuration_index == LogIndex::ZERO
+            && status.members.iter().all(|member| member.feature_level > 0)
+        {
+            let message = "the cluster is starting: its first configuration is not committed yet; try again";
             return Err(Error::new(Reason::Bootstrapping, message));
         }
         Ok(())
@@ -128,16 +135,26 @@ impl Service {
         match ready {
             Err(error) => causes.push(error.to_string()),
             // The leader has just confirmed a read, so a late status alone is no failure.
-            Ok(()) => causes.extend(timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default()),
+            Ok(()) => causes.extend(
+                timeout_at(context.deadline, self.leader_blockers(&status)).await.unwrap_or_default(),
+            ),
         }
-        if causes.is_empty() { Ok(status.header.cluster) } else { Err(Error::new(Reason::Unhealthy, causes.join("; "))) }
+        if causes.is_empty() {
+            Ok(status.header.cluster)
+        } else {
+            Err(Error::new(Reason::Unhealthy, causes.join("; ")))
+        }
     }
 
     /// The members as of the last committed change, or as this node knows them if `serializable`.
     ///
     /// # Errors
     /// The principal is no observer, or no leader in time.
-    pub async fn members(&self, context: &RequestContext, serializable: bool) -> Result<Reply<Members>, Error> {
+    pub async fn members(
+        &self,
+        context: &RequestContext,
+        serializable: bool,
+    ) -> Result<Reply<Members>, Error> {
         let auth = match serializable {
             true => self.0.node.auth(),
             false => match self.0.node.request(context, ClientRequest::Barrier).await {
@@ -156,21 +173,24 @@ impl Service {
         self.members_reply(response.header, response.body).await
     }
 
-    /// Makes all of these changes at once. Their names and URLs must be well-formed.
+    /// Makes all of these changes at once.
     ///
     /// # Errors
-    /// The principal is no operator, the leader rejects the change, or any error of a write.
+    /// The principal is no operator, a name or a URL is invalid, the leader rejects the change, or any error of a write.
     pub async fn change_members(
         &self,
         context: &RequestContext,
-        changes: Vec<MemberChange>,
+        mut changes: Vec<MemberChange>,
     ) -> Result<Reply<Members>, Error> {
+        self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
+        validate::member_changes(&mut changes)?;
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::Confirmed).await?;
         if let [MemberChange::Update { member, peer_urls }] = &changes[..] {
             self.check_scheme(member, peer_urls).await?;
         }
         let request = ClientRequest::ChangeMembers(changes.clone());
-        let response = self.0.audit.submit(context, request, |_| Some(AuditEvent::member_change(&changes))).await?;
+        let response =
+            self.0.audit.submit(context, request, |_| Some(AuditEvent::member_change(&changes))).await?;
         self.members_reply(response.header, response.body).await
     }
 
@@ -189,12 +209,16 @@ impl Service {
         let successor = find_member(&members, to).map(|member| member.id);
         if successor.is_none() && !to.is_empty() {
             let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-            let message = format!("no member has the name or id {}: there are {}", quote(to), names.join(", "));
+            let message =
+                format!("no member has the name or id {}: there are {}", quote(to), names.join(", "));
             return Err(Error::new(Reason::MemberNotFound, message));
         }
         let request = ClientRequest::HandOver { to: successor };
-        let response = self.0.audit.submit(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
-        let ResponseBody::HandedOver { leader, term } = response.body else { return Err(Error::unexpected_response()) };
+        let response =
+            self.0.audit.submit(context, request, |_| Some(AuditEvent::leader_transfer(to))).await?;
+        let ResponseBody::HandedOver { leader, term } = response.body else {
+            return Err(Error::unexpected_response());
+        };
         // This node may not have learned of the new term yet.
         let header = Header { term: response.header.term.max(term), ..response.header };
         let name = members.into_iter().find(|member| member.id == leader).map(|member| member.name);
@@ -211,10 +235,12 @@ impl Service {
         let status = self.handle().status().await?;
         let Some(member) = find_member(&status.members, name_or_id) else { return Ok(()) };
         let is_tls = |url: &String| url.starts_with("https://");
-        let keeps_scheme = member.peer_urls.iter().any(|known| peer_urls.iter().any(|url| is_tls(url) == is_tls(known)));
+        let keeps_scheme =
+            member.peer_urls.iter().any(|known| peer_urls.iter().any(|url| is_tls(url) == is_tls(known)));
         let others = status.members.iter().filter(|other| other.id != member.id);
         // The leader rejects a downgrade itself while another member uses TLS.
-        let is_downgrade = !peer_urls.iter().any(is_tls) && others.flat_map(|other| &other.peer_urls).any(is_tls);
+        let is_downgrade =
+            !peer_urls.iter().any(is_tls) && others.flat_map(|other| &other.peer_urls).any(is_tls);
         if keeps_scheme || is_downgrade || member.peer_urls.is_empty() {
             return Ok(());
         }
@@ -246,10 +272,17 @@ impl Service {
     /// On a follower: why the leader rejects forwarded writes. Concurrent checks share one request to the leader.
     async fn leader_blockers(&self, status: &Status) -> Vec<String> {
         let leader = status.leader.filter(|leader| *leader != status.header.node);
-        let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else { return Vec::new() };
+        let Some(leader) = status.members.iter().find(|member| Some(member.id) == leader) else {
+            return Vec::new();
+        };
         let probe = self.0.environment.probe(status.header, leader.clone());
         let blockers = async move {
-            probe.await.unwrap_or_default().iter().map(|blocker| format!("at the leader, {blocker}")).collect()
+            probe
+                .await
+                .unwrap_or_default()
+                .iter()
+                .map(|blocker| format!("at the leader, {blocker}"))
+                .collect()
         };
         self.0.leader_blockers.since(Instant::now(), blockers).await
     }

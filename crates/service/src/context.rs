@@ -67,7 +67,11 @@ impl Service {
     ///
     /// # Errors
     /// [`crate::Reason::Overloaded`].
-    pub async fn admit(&self, connection: &Arc<Connection>, head: RequestHead<'_>) -> Result<RequestContext, Error> {
+    pub async fn admit(
+        &self,
+        connection: &Arc<Connection>,
+        head: RequestHead<'_>,
+    ) -> Result<RequestContext, Error> {
         let context = self.admit_locally(connection, &head)?;
         if context.unauthenticated.is_none() {
             return Ok(context);
@@ -77,7 +81,8 @@ impl Service {
             let Err(error) = self.0.node.confirm().await else {
                 let client_deadline = context.client_deadline;
                 drop(context);
-                let mut context = RequestContext { client_deadline, ..self.admit_locally(connection, &head)? };
+                let mut context =
+                    RequestContext { client_deadline, ..self.admit_locally(connection, &head)? };
                 context.restart_timeout();
                 return Ok(context);
             };
@@ -86,14 +91,20 @@ impl Service {
         .await
     }
 
-    fn admit_locally(&self, connection: &Arc<Connection>, head: &RequestHead<'_>) -> Result<RequestContext, Error> {
+    fn admit_locally(
+        &self,
+        connection: &Arc<Connection>,
+        head: &RequestHead<'_>,
+    ) -> Result<RequestContext, Error> {
         let (remote, MethodPolicy { is_public, is_stream }) = (&connection.remote, head.policy);
         let principal = Principal::new(head.authorization, remote);
         let identity = self.0.authorizer.authenticate(&principal, remote);
         let denial = identity.denial.filter(|_| !is_public);
-        let account = Account { tenant: identity.tenant, is_anonymous: is_public || denial.is_some(), is_stream };
+        let account =
+            Account { tenant: identity.tenant, is_anonymous: is_public || denial.is_some(), is_stream };
         let reservation = connection.reserve(account, head.size_bytes)?;
-        let (now, request_timeout) = (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
+        let (now, request_timeout) =
+            (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
         Ok(RequestContext {
             principal,
             deadline: now + head.timeout.map_or(request_timeout, |timeout| timeout.min(request_timeout)),
@@ -104,7 +115,8 @@ impl Service {
             audit_line: self.0.audit.is_logged().then(|| format!("{} {}", head.line.0, head.line.1).into()),
             admitted_user: identity.user,
             // The body is never decoded, so it may repeat a request that was applied while the credential was valid.
-            unauthenticated: denial.map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
+            unauthenticated: denial
+                .map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
         })
     }
 
@@ -130,15 +142,15 @@ impl RequestContext {
         &self.reservation
     }
 
-    /// The lesser of `limit_bytes` and what this client may send.
-    pub fn max_body_bytes(&self, limit_bytes: usize) -> usize {
-        if self.unauthenticated.is_some() { limit_bytes.min(MAX_UNAUTHENTICATED_BODY_BYTES) } else { limit_bytes }
-    }
-
     /// Starts `--request-timeout` again: the time that a body took to arrive does not count against its execution.
     pub fn restart_timeout(&mut self) {
         let own = Instant::now() + self.request_timeout;
         self.deadline = self.client_deadline.map_or(own, |client| client.min(own));
+    }
+
+    /// Lets the request wait for at most `timeout` from now.
+    pub fn shorten_timeout(&mut self, timeout: Duration) {
+        self.deadline = self.deadline.min(Instant::now() + timeout);
     }
 
     /// The context for the next step of a stream, with a new `--request-timeout`.

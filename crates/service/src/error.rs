@@ -7,7 +7,7 @@ use lograft_node::RequestError;
 use lograft_types::{ClusterId, LeaseId, Reason, Revision};
 
 /// The most bytes of input that one message quotes.
-const MAX_QUOTED_BYTES: usize = 200;
+pub const MAX_QUOTED_BYTES: usize = 200;
 
 /// Longer messages are truncated, so that every error fits into the reservation of its request.
 const MAX_MESSAGE_BYTES: usize = 1024;
@@ -152,7 +152,8 @@ fn quote_at_most(input: &[u8], max_bytes: usize) -> String {
     let mut is_cut = input.len() > max_bytes;
     for char in String::from_utf8_lossy(&input[..input.len().min(max_bytes)]).chars() {
         let length = quoted.len();
-        let _ = if char == '\'' { quoted.write_char(char) } else { write!(quoted, "{}", char.escape_debug()) };
+        let _ =
+            if char == '\'' { quoted.write_char(char) } else { write!(quoted, "{}", char.escape_debug()) };
         if quoted.len() > 1 + max_bytes {
             quoted.truncate(length);
             is_cut = true;
@@ -215,8 +216,12 @@ impl From<&Refusal> for Error {
             ),
             Refusal::Nobody => crate::principal::Denial::NoCredentials.into(),
             Refusal::Forbidden => Self::new(Reason::PermissionDenied, "the user lacks a permission"),
-            Refusal::NoRole(name) => Self::new(Reason::RoleNotFound, format!("there is no role {}", quote(name))),
-            Refusal::NoUser(name) => Self::new(Reason::UserNotFound, format!("there is no user {}", quote(name))),
+            Refusal::NoRole(name) => {
+                Self::new(Reason::RoleNotFound, format!("there is no role {}", quote(name)))
+            }
+            Refusal::NoUser(name) => {
+                Self::new(Reason::UserNotFound, format!("there is no user {}", quote(name)))
+            }
             Refusal::NoToken => Self::new(Reason::TokenNotFound, "there is no such token"),
             Refusal::OtherToken => {
                 Self::new(Reason::TokenExists, "the token is another user's: make a new one for each")
@@ -225,7 +230,9 @@ impl From<&Refusal> for Error {
                 Reason::WouldLockOut,
                 "with auth enabled, at least one user must have an operator role",
             ),
-            Refusal::OverQuota { role, what, most } => Self::over_quota(Reason::QuotaExceeded, role, what, *most),
+            Refusal::OverQuota { role, what, most } => {
+                Self::over_quota(Reason::QuotaExceeded, role, what, *most)
+            }
             Refusal::AccessFull => Self::new(
                 Reason::AuthStateFull,
                 format!("all roles and users together would take more than {MAX_ACCESS_BYTES} bytes"),

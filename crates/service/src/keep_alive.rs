@@ -59,7 +59,8 @@ impl Service {
         leases: BoxStream<'static, Result<LeaseId, Error>>,
     ) -> Result<BoxStream<'static, KeepAliveResult>, Error> {
         // A stream may stay silent forever, so only users get one.
-        let freshness = if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
+        let freshness =
+            if self.0.node.has_caught_up() { Freshness::ConfirmDenial } else { Freshness::Confirmed };
         self.0.authorizer.authorize(context, Permission::Authenticated, freshness).await?;
         let stream = KeepAliveStream {
             service: self.clone(),
@@ -72,7 +73,11 @@ impl Service {
     }
 
     /// Checks that the principal may renew a lease. If the lease does not exist for them, returns the header of that state.
-    async fn authorize_keep_alive(&self, context: &RequestContext, lease: LeaseId) -> Result<Option<Header>, Error> {
+    async fn authorize_keep_alive(
+        &self,
+        context: &RequestContext,
+        lease: LeaseId,
+    ) -> Result<Option<Header>, Error> {
         let node = &self.0.node;
         if !node.has_caught_up() {
             node.barrier(context).await?;

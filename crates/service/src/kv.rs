@@ -65,7 +65,8 @@ impl Service {
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         validate::key(&key, self.limits())?;
         self.0.node.catch_up_for(consistency).await;
-        let response = self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
+        let response =
+            self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
         if let auth @ Some(_) = response.guard.as_ref() {
             self.0.authorizer.authorize_in(context, auth, Permission::Read(&KeyRange::only(&key)))?;
         }
@@ -126,7 +127,8 @@ impl Service {
         options: WriteOptions,
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         let expected = options.if_mod_revision;
-        let command = self.single_key_command(Op::Set { key, value, lease, prev_kv: options.prev_kv }, options)?;
+        let command =
+            self.single_key_command(Op::Set { key, value, lease, prev_kv: options.prev_kv }, options)?;
         let Reply { header, value } = self.write(context, command).await?;
         match single_key_effect(value, expected)? {
             OpEffect::Set { prev } => Ok(Reply { header, value: prev }),
@@ -165,7 +167,8 @@ impl Service {
     ) -> Result<Reply<RangeDeleted>, Error> {
         let DeleteRange { range, limit, prev_kv, if_lease, request_id } = request;
         let command = |range| {
-            let mut txn = Txn { if_lease, success: vec![Op::DeleteRange { range, prev_kv }], ..Txn::default() };
+            let mut txn =
+                Txn { if_lease, success: vec![Op::DeleteRange { range, prev_kv }], ..Txn::default() };
             validate::txn(&mut txn, self.limits())?;
             with_request_id(Command::Txn(txn), request_id.clone())
         };
@@ -206,13 +209,15 @@ impl Service {
     ) -> Result<Reply<TxnEffect>, Error> {
         validate::txn(&mut txn, self.limits())?;
         if txn.is_write() {
-            let Reply { header, value } = self.write(context, with_request_id(Command::Txn(txn), request_id)?).await?;
+            let Reply { header, value } =
+                self.write(context, with_request_id(Command::Txn(txn), request_id)?).await?;
             return Ok(Reply { header, value: txn_effect(value)? });
         }
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, consistency).await?;
-        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Txn(&txn))?.map(str::to_owned);
+        let user =
+            self.0.authorizer.authorize_in(context, store.guard(), Permission::Txn(&txn))?.map(str::to_owned);
         if let Some(lease) = txn.if_lease {
             self.0.audit.foreign_lease(context, &store, lease, None);
         }
@@ -246,7 +251,9 @@ impl Service {
                 let (success, failure) = (vec![operation], vec![Op::List(found)]);
                 Command::Txn(Txn { if_lease, compare: compare.into_iter().collect(), success, failure })
             }
-            Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => unreachable!("not a single key"),
+            Op::DeleteRange { .. } | Op::Get { .. } | Op::List(_) | Op::Txn(_) => {
+                unreachable!("not a single key")
+            }
         };
         with_request_id(command, request_id)
     }
@@ -260,7 +267,8 @@ impl Service {
         limit: u32,
         returns_values: bool,
     ) -> Result<Option<Bytes>, Error> {
-        let (_, store) = self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
+        let (_, store) =
+            self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
         // Authorized with the whole range: a denial must not reveal which keys exist.
         self.0.authorizer.authorize_write(context, whole.clone()).await?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;

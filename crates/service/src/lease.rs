@@ -87,10 +87,12 @@ impl Service {
     pub async fn revoke(&self, context: &RequestContext, lease: LeaseId) -> Result<Reply<u64>, Error> {
         validate::lease(lease)?;
         // A user who may not grant leases may still own one. But their failed attempts must not fill the log.
-        let may_not_grant = |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
+        let may_not_grant =
+            |auth| matches!(Permission::GrantLeases.check(context, auth), Err(Denial::Forbidden(_)));
         let local = self.0.node.auth();
         if may_not_grant(local.as_ref()) {
-            let (_, store) = self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
+            let (_, store) =
+                self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
             if context.principal.known_user(store.guard()).is_some() && !is_visible(context, &store, lease) {
                 self.0.audit.foreign_lease(context, &store, lease, None);
                 return Err(Error::lease_expired(lease).not_applied());
@@ -119,12 +121,18 @@ impl Service {
         let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
         // This state is at least as new as the leader's response.
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?.map(str::to_owned);
+        let user = self
+            .0
+            .authorizer
+            .authorize_in(context, store.guard(), Permission::Authenticated)?
+            .map(str::to_owned);
         self.0.audit.foreign_lease(context, &store, lease, None);
-        let time = time.filter(|_| is_visible(context, &store, lease)).ok_or_else(|| Error::lease_expired(lease))?;
+        let time =
+            time.filter(|_| is_visible(context, &store, lease)).ok_or_else(|| Error::lease_expired(lease))?;
         let mut keys = Listed { items: Vec::new(), more: false };
         if let Some(after) = keys_after {
-            let (cost_bytes, max_bytes) = (KEY_BYTES * store.count_attached(lease), self.limits().max_list_bytes);
+            let (cost_bytes, max_bytes) =
+                (KEY_BYTES * store.count_attached(lease), self.limits().max_list_bytes);
             let _work = reserve_scan(context, cost_bytes).await?;
             let page = store.attached_keys_after(lease, &after).take(MAX_LISTED);
             let page_bytes = page.map(|key| KEY_BYTES + key.len()).sum::<usize>();
@@ -155,12 +163,17 @@ impl Service {
             _ => return Err(Error::invalid(format!("limit is {limit} leases, the limit is {MAX_LISTED}"))),
         };
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?.map(str::to_owned);
+        let user = self
+            .0
+            .authorizer
+            .authorize_in(context, store.guard(), Permission::Authenticated)?
+            .map(str::to_owned);
         // The leases of other users are skipped one by one.
         let cost_bytes = KEY_BYTES * store.lease_count();
         let _work = reserve_scan(context, cost_bytes).await?;
         context.reserve_response(LEASE_INFO_BYTES * limit.min(store.lease_count())).await?;
-        let value = offload(context, cost_bytes, move || list(&store, user.as_deref(), start_after, limit)).await;
+        let value =
+            offload(context, cost_bytes, move || list(&store, user.as_deref(), start_after, limit)).await;
         Ok(Reply { header, value })
     }
 
@@ -194,11 +207,16 @@ impl Service {
 
 /// Whether the lease exists for the context's principal.
 pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
-    Permission::Authenticated.check(context, store.guard()).is_ok_and(|user| store.lease_for(user, lease).is_some())
+    Permission::Authenticated
+        .check(context, store.guard())
+        .is_ok_and(|user| store.lease_for(user, lease).is_some())
 }
 
 /// Reserves work for a scan, unless it is short.
-pub(crate) async fn reserve_scan(context: &RequestContext, cost_bytes: usize) -> Result<Option<Share>, Error> {
+pub(crate) async fn reserve_scan(
+    context: &RequestContext,
+    cost_bytes: usize,
+) -> Result<Option<Share>, Error> {
     if !is_large(cost_bytes) {
         return Ok(None);
     }

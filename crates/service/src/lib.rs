@@ -50,7 +50,7 @@ pub use auth::AuthOverview;
 pub use backup::{Backup, BackupOptions, MAX_BACKUPS};
 pub use cluster::{Environment, Members, NodeStatus, PortStatus};
 pub use context::{MethodPolicy, RequestContext, RequestHead};
-pub use error::{Detail, Error, WriteOutcome, quote};
+pub use error::{Detail, Error, MAX_QUOTED_BYTES, WriteOutcome, quote};
 pub use keep_alive::KeptAlive;
 pub use kv::{DeleteRange, RangeDeleted, WriteOptions};
 pub use lease::{LeaseInfo, LeaseStatus, Listed};

@@ -26,7 +26,11 @@ impl QuotaGauges {
     pub(crate) fn new(metrics: &Metrics) -> Self {
         let labels = ["role", "resource"];
         Self {
-            used: metrics.table("lograft_role_used", "What a role uses of a resource that it has a quota for.", &labels),
+            used: metrics.table(
+                "lograft_role_used",
+                "What a role uses of a resource that it has a quota for.",
+                &labels,
+            ),
             quota: metrics.table("lograft_role_quota", "The quotas of the roles.", &labels),
         }
     }
@@ -41,12 +45,15 @@ impl Service {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         context.reserve_response(TEXT_BYTES).await?;
         let status = self.handle().status().await?;
-        let has_quotas = self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_nothing()));
-        let view = if has_quotas { self.0.node.view(context, Consistency::Serializable).await.ok() } else { None };
+        let has_quotas =
+            self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_nothing()));
+        let view =
+            if has_quotas { self.0.node.view(context, Consistency::Serializable).await.ok() } else { None };
         let gauges = &self.0.quota_gauges;
         gauges.used.reset();
         gauges.quota.reset();
-        for (role, quota, used) in view.iter().flat_map(|(_, store)| self.quota_usage(store)).take(MAX_ROLES) {
+        for (role, quota, used) in view.iter().flat_map(|(_, store)| self.quota_usage(store)).take(MAX_ROLES)
+        {
             for ((resource, quota), (_, used)) in quota.parts().into_iter().zip(used.parts()) {
                 if quota > 0 {
                     gauges.used.with_label_values(&[role.as_str(), resource]).set(used as f64);
@@ -70,9 +77,12 @@ impl Service {
         gauge("lograft_denials", "Requests denied by authentication or authorization.", denials);
         let failures = Box::new(|parts: &Parts| parts.audit.failures());
         gauge("lograft_audit_failures", "Lines that could not be written to the audit log.", failures);
-        metrics.read("process_resident_memory_bytes", "Resident memory.", || process::resident_bytes() as f64);
+        metrics
+            .read("process_resident_memory_bytes", "Resident memory.", || process::resident_bytes() as f64);
         metrics.read("process_open_fds", "Open file descriptors.", || process::open_descriptors() as f64);
-        metrics.read("process_max_fds", "The limit of open file descriptors.", || process::descriptor_limit() as f64);
+        metrics.read("process_max_fds", "The limit of open file descriptors.", || {
+            process::descriptor_limit() as f64
+        });
         let info = metrics.table("lograft_info", "The version of the program.", &["version"]);
         info.with_label_values(&[self.version()]).set(1.0);
         for (index, audience) in ["clients", "peers"].into_iter().enumerate() {

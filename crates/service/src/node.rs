@@ -63,7 +63,8 @@ impl Node {
         async move {
             let _slot = context.reservation.execution_slot(context.deadline).await?;
             // Rounded up, so that an error names the timeout that was configured.
-            let timeout = context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
+            let timeout =
+                context.deadline.saturating_duration_since(Instant::now()) + Duration::from_micros(999);
             let (tenant, trace) = (context.reservation.tenant(), context.trace.clone());
             self.handle.request(request, RequestOptions { tenant, timeout: Some(timeout), trace }).await
         }

@@ -34,10 +34,12 @@ static SLOTS: LazyLock<Arc<Pool>> = LazyLock::new(|| Pool::new(JOBS_PER_TENANT))
 
 static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
     let mut threads = Builder::new_multi_thread();
-    threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(|| {
-        // If this fails, other requests only wait longer.
-        let _ = nice(NICENESS);
-    });
+    threads.worker_threads(Pool::size(JOBS_PER_TENANT)).thread_name("lograft-offload").on_thread_start(
+        || {
+            // If this fails, other requests only wait longer.
+            let _ = nice(NICENESS);
+        },
+    );
     threads.build().expect("threads can be started")
 });
 

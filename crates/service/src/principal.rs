@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{Access, KeyRange, Right, Signer, Token};
+use lograft_os::clock::{date, today};
 use lograft_types::{Reason, token};
 
 use crate::Error;
@@ -79,11 +80,13 @@ impl Principal {
             )),
             Self::Token(digest) => match access.token(digest) {
                 // The state machine has no clock, so expiry is enforced here.
-                Some((user, token)) if token.end_s() <= now_s() => Err(Denial::Expired(user.to_owned(), token)),
-                Some((user, _)) => Ok(user),
-                None => {
-                    Err(Denial::Unknown("this token is not known: it was revoked, or belongs to another cluster"))
+                Some((user, token)) if token.end_s() <= now_s() => {
+                    Err(Denial::Expired(user.to_owned(), token))
                 }
+                Some((user, _)) => Ok(user),
+                None => Err(Denial::Unknown(
+                    "this token is not known: it was revoked, or belongs to another cluster",
+                )),
             },
             Self::Invalid(why) => Err(Denial::Invalid(why)),
         }

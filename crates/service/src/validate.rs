@@ -5,15 +5,21 @@
 
 use lograft_kv::{CompareTarget, KeyRange, Once, Op, Operand, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
-use lograft_types::{LeaseId, Reason};
+use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
-use crate::Error;
+use crate::{Error, MAX_QUOTED_BYTES, quote};
 
 /// The most comparisons and operations of a transaction, including nested ones. 128: etcd's limit for each of its lists.
 pub const MAX_OPERATIONS: usize = 128;
 
 /// How deeply transactions may be nested, including the outermost.
 const MAX_DEPTH: usize = 4;
+
+/// The most membership changes in one request: as many as a cluster can have members.
+pub const MAX_MEMBER_CHANGES: usize = 64;
+
+/// The longest peer URL: a scheme, the longest host name and a port.
+const MAX_URL_BYTES: usize = 270;
 
 /// The longest request id. 128 bytes: a name and a hash in hexadecimal fit. The cluster remembers a million of them.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
@@ -68,10 +74,55 @@ pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
 pub(crate) fn request_id(once: &Once) -> Result<(), Error> {
     match once.id.len() {
         0 => Err(Error::invalid("an issued_revision needs a request_id")),
-        _ if once.id.contains('\0') => Err(Error::invalid("request_id contains the byte 0: use printable text")),
+        _ if once.id.contains('\0') => {
+            Err(Error::invalid("request_id contains the byte 0: use printable text"))
+        }
         ..=MAX_REQUEST_ID_BYTES => Ok(()),
-        bytes => Err(Error::invalid(format!("request_id is {bytes} bytes, the limit is {MAX_REQUEST_ID_BYTES}"))),
+        bytes => {
+            Err(Error::invalid(format!("request_id is {bytes} bytes, the limit is {MAX_REQUEST_ID_BYTES}")))
+        }
     }
+}
+
+/// Checks the name of a member, a role or a user.
+pub(crate) fn name(name: &str) -> Result<(), Error> {
+    // A prefix of this length is as invalid as the whole.
+    check_name(&name[..name.floor_char_boundary(MAX_QUOTED_BYTES / 2)]).map_err(Error::invalid)
+}
+
+/// Checks membership changes, and normalizes their URLs.
+pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> {
+    match changes.len() {
+        0 => return Err(Error::invalid("no change is given: add, promote, remove or update a member")),
+        1 => {}
+        _ if changes.iter().any(|change| matches!(change, MemberChange::Update { .. })) => {
+            return Err(Error::invalid("an update stands alone: send it by itself"));
+        }
+        ..=MAX_MEMBER_CHANGES => {}
+        count => {
+            return Err(Error::invalid(format!(
+                "{count} changes are given, the limit is {MAX_MEMBER_CHANGES}"
+            )));
+        }
+    }
+    let member = |member: &str| {
+        let advice = "names no member: give a name or an id that `member list` shows";
+        name(member).map_err(|_| Error::invalid(format!("{} {advice}", quote(member))))
+    };
+    let normalize = |member: &str, urls: &mut Vec<String>| {
+        if let Some(url) = urls.iter().find(|url| url.len() > MAX_URL_BYTES) {
+            return Err(Error::invalid(format!("{} is too long for a URL", quote(url))));
+        }
+        check_peer_urls(member, urls).map(|normalized| *urls = normalized).map_err(Error::invalid)
+    };
+    changes.iter_mut().try_for_each(|change| match change {
+        MemberChange::Add { name: new, peer_urls, .. } => name(new).and_then(|()| normalize(new, peer_urls)),
+        MemberChange::Update { member: old, peer_urls } => {
+            member(old).and_then(|()| normalize(old, peer_urls))
+        }
+        MemberChange::Promote { member: old } | MemberChange::Remove { member: old } => member(old),
+        MemberChange::Pin { .. } => Err(Error::invalid("only the leader pins data directories")),
+    })
 }
 
 /// Checks a List, and limits it to `max_bytes`.
@@ -92,7 +143,7 @@ pub(crate) fn txn(txn: &mut Txn, limits: &Limits) -> Result<(), Error> {
     txn.if_lease.map_or(Ok(()), lease)?;
     parts(txn, limits.max_list_bytes / lists.max(1), limits)?;
     txn.check().map_err(|twice| {
-        let message = format!("the transaction changes {} twice: each key may change once", crate::quote(twice.0));
+        let message = format!("the transaction changes {} twice: each key may change once", quote(twice.0));
         Error::rejected(Reason::DuplicateKey, message)
     })?;
     // No node would accept a larger entry from its leader, whatever `--max-request-bytes` allows.

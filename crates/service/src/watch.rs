@@ -152,7 +152,8 @@ impl Service {
 
     /// A client gives up after a denial, so only a confirmed one counts: a lagging node may not know its token yet.
     async fn authorize_watch(&self, context: &RequestContext, range: &KeyRange) -> Result<(), Error> {
-        let result = self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
+        let result =
+            self.0.authorizer.authorize(context, Permission::Read(range), Freshness::ConfirmDenial).await;
         result.map_err(|error| if error.reason == Reason::NoLeader { lagging() } else { error })
     }
 
@@ -194,7 +195,9 @@ impl Watch {
     async fn next(&mut self) -> Result<WatchBatch, Error> {
         match self.sent_at {
             None => self.service.0.node.catch_up_for(Consistency::Serializable).await,
-            Some(sent_at) if std::mem::take(&mut self.is_caught_up) => sleep_until(sent_at + BATCH_INTERVAL).await,
+            Some(sent_at) if std::mem::take(&mut self.is_caught_up) => {
+                sleep_until(sent_at + BATCH_INTERVAL).await
+            }
             Some(_) => {}
         }
         let (changes, permit) = self.next_changes().await?;
@@ -278,7 +281,9 @@ impl Watch {
         self.subscription.queue.turn().await;
         let read = self.subscription.read(batch_bytes)?;
         let work_bytes = match &read {
-            WindowRead::ChangeBatch(batch) => KEY_BYTES * batch.changes.len() + self.options.size_bytes(batch),
+            WindowRead::ChangeBatch(batch) => {
+                KEY_BYTES * batch.changes.len() + self.options.size_bytes(batch)
+            }
             WindowRead::Unfinished | WindowRead::Behind => batch_bytes,
             WindowRead::Nothing | WindowRead::Early(_) => 0,
         };
@@ -288,11 +293,15 @@ impl Watch {
 
     /// Reads the next part of the diff from the store.
     async fn read_diff(&mut self) -> Result<Option<ChangeBatch>, Error> {
-        let (before, batch_bytes) = (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
+        let (before, batch_bytes) =
+            (self.subscription.watcher.position(), self.service.limits().watch_response_bytes);
         let mut slot = None;
         let store = loop {
             match self.service.0.node.view(&self.context.next_step(), Consistency::Serializable).await {
-                Ok((_, store)) if slot.is_some() || !is_large(diff_cost_bytes(&store, self.subscription.watcher.range())) => {
+                Ok((_, store))
+                    if slot.is_some()
+                        || !is_large(diff_cost_bytes(&store, self.subscription.watcher.range())) =>
+                {
                     break store;
                 }
                 // The view is dropped before the wait, because it keeps old values in memory.
@@ -370,7 +379,8 @@ fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
 }
 
 fn lagging() -> Error {
-    let message = "the watch ends, because the node has no leader or lags, and may miss changes: go on at another node";
+    let message =
+        "the watch ends, because the node has no leader or lags, and may miss changes: go on at another node";
     Error::new(Reason::NodeLagging, message)
 }
 
@@ -387,7 +397,9 @@ impl From<NoFeed> for Error {
         match error {
             NoFeed::Full => Self::new(
                 Reason::TooManyWatches,
-                format!("this node serves {MAX_WATCHES} watches already: ask another node, or end one of yours"),
+                format!(
+                    "this node serves {MAX_WATCHES} watches already: ask another node, or end one of yours"
+                ),
             ),
             NoFeed::Closed => Self::new(
                 Reason::ShuttingDown,

@@ -23,7 +23,11 @@ const RESPONSE_DIVISOR: usize = 64;
 
 impl Service {
     /// Replicates and applies a command on behalf of the context's principal. The effect is never a refusal.
-    pub(crate) async fn write(&self, context: &RequestContext, command: Command) -> Result<Reply<Effect>, Error> {
+    pub(crate) async fn write(
+        &self,
+        context: &RequestContext,
+        command: Command,
+    ) -> Result<Reply<Effect>, Error> {
         let command = self.0.authorizer.authorize_write(context, command).await?;
         let reply = self.submit(context, &command).await?;
         match reply.value {
@@ -32,7 +36,12 @@ impl Service {
         }
     }
 
-    async fn refused(&self, context: &RequestContext, command: Command, refusal: Refusal) -> Result<Reply<Effect>, Error> {
+    async fn refused(
+        &self,
+        context: &RequestContext,
+        command: Command,
+        refusal: Refusal,
+    ) -> Result<Reply<Effect>, Error> {
         let (signer, unsigned) = command.by();
         let event = || AuditEvent::write(&command, None);
         match (&refusal, unsigned) {
@@ -73,7 +82,8 @@ impl Service {
         };
         let request = ClientRequest::Write(command.clone());
         let result = self.0.audit.submit(context, request, |effect| AuditEvent::write(command, effect)).await;
-        let is_settled = result.as_ref().err().is_none_or(|error| error.outcome == Some(WriteOutcome::NotApplied));
+        let is_settled =
+            result.as_ref().err().is_none_or(|error| error.outcome == Some(WriteOutcome::NotApplied));
         let permit = in_flight.filter(|_| is_settled).map(InFlight::finish);
         let response = result?;
         let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
@@ -90,7 +100,12 @@ impl Service {
     }
 
     /// Reserves what a write would cost in the current state.
-    async fn reserve(&self, context: &RequestContext, command: &Command, worst: Cost) -> Result<InFlight, Error> {
+    async fn reserve(
+        &self,
+        context: &RequestContext,
+        command: &Command,
+        worst: Cost,
+    ) -> Result<InFlight, Error> {
         // This node may have no state at the moment, although the leader has one.
         let view = self.0.node.view(context, Consistency::Serializable).await;
         let cost = view.map_or(worst, |(_, store)| Cost::estimate(context, &store, command, worst));
@@ -116,7 +131,9 @@ impl Cost {
     fn worst_case(command: &Command, max_value_bytes: usize) -> Self {
         match inner(command) {
             Command::Txn(txn) => Self {
-                keys: Some(txn.most_work().min(MAX_TOUCHED_KEYS)).filter(|keys| *keys > CHEAP_KEYS).unwrap_or(0),
+                keys: Some(txn.most_work().min(MAX_TOUCHED_KEYS))
+                    .filter(|keys| *keys > CHEAP_KEYS)
+                    .unwrap_or(0),
                 response_bytes: txn.max_returned_bytes(max_value_bytes),
             },
             Command::Revoke { .. } => Self { keys: MAX_TOUCHED_KEYS, response_bytes: 0 },
@@ -154,7 +171,9 @@ fn inner(command: &Command) -> &Command {
 fn returned_bytes(store: &Store, txn: &Txn) -> usize {
     let range_bytes = |range| usize::try_from(store.usage(range).bytes).unwrap_or(usize::MAX);
     let operation_bytes = |operation| match operation {
-        &Op::Get { ref key } | &Op::Set { ref key, prev_kv: true, .. } | &Op::Delete { ref key, prev_kv: true } => {
+        &Op::Get { ref key }
+        | &Op::Set { ref key, prev_kv: true, .. }
+        | &Op::Delete { ref key, prev_kv: true } => {
             store.get(key).map_or(0, |stored| key.len() + stored.value.len())
         }
         Op::DeleteRange { range, prev_kv: true } => range_bytes(range).min(MAX_RETURNED_BYTES),
@@ -163,7 +182,8 @@ fn returned_bytes(store: &Store, txn: &Txn) -> usize {
         Op::List(selection) => range_bytes(&selection.range).min(selection.max_bytes),
         Op::Txn(inner) => returned_bytes(store, inner),
     };
-    let branches = [&txn.success, &txn.failure].map(|branch| branch.iter().map(operation_bytes).sum::<usize>());
+    let branches =
+        [&txn.success, &txn.failure].map(|branch| branch.iter().map(operation_bytes).sum::<usize>());
     branches[0].max(branches[1])
 }
 

@@ -12,6 +12,8 @@ pub mod file;
 pub mod level;
 pub mod marks;
 mod membership;
+mod names;
+mod reason;
 pub mod token;
 mod url;
 
@@ -24,6 +26,8 @@ pub use membership::{
     ConfiguredMember, Founder, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
     MemberChange, Membership, MembershipError,
 };
+pub use names::{MAX_PEER_URLS, advertised, check_name, check_peer_urls};
+pub use reason::Reason;
 pub use url::HttpUrl;
 
 /// The longest name of a lease, in bytes.

@@ -16,13 +16,17 @@ pub(super) const DESCRIPTOR_SETS: [&[u8]; 4] = [
 ];
 
 /// The services of every port.
-const COMMON: [&str; 3] =
-    ["grpc.health.v1.Health", "grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+const COMMON: [&str; 3] = [
+    "grpc.health.v1.Health",
+    "grpc.reflection.v1.ServerReflection",
+    "grpc.reflection.v1alpha.ServerReflection",
+];
 
 pub(super) fn for_clients() -> Routes {
     // The descriptors take a while to parse.
-    static ROUTES: LazyLock<Routes> =
-        LazyLock::new(|| routes(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"]));
+    static ROUTES: LazyLock<Routes> = LazyLock::new(|| {
+        routes(&["lograft.v1.Kv", "lograft.v1.Lease", "lograft.v1.Cluster", "lograft.v1.Auth"])
+    });
     ROUTES.clone()
 }
 
@@ -34,7 +38,8 @@ pub(super) fn for_peers() -> Routes {
 fn routes(services: &[&str]) -> Routes {
     let builder = || {
         let builder = Builder::configure().include_reflection_service(false);
-        let builder = DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
+        let builder =
+            DESCRIPTOR_SETS.into_iter().fold(builder, Builder::register_encoded_file_descriptor_set);
         services.iter().chain(&COMMON).fold(builder, |builder, name| builder.with_service_name(*name))
     };
     let compiled = "the descriptors were compiled into the program";

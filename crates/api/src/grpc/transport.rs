@@ -60,7 +60,10 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn unary<Req, Resp, F>(self, handler: impl Fn(Call, Req) -> F + Send) -> impl Future<Output = Served> + Send
+    pub(super) fn unary<Req, Resp, F>(
+        self,
+        handler: impl Fn(Call, Req) -> F + Send,
+    ) -> impl Future<Output = Served> + Send
     where
         Req: Message + Default + 'static,
         Resp: Message + 'static,
@@ -74,7 +77,10 @@ impl Incoming {
         })
     }
 
-    pub(super) fn server_stream<Req, Resp, F>(self, handler: fn(Call, Req) -> F) -> impl Future<Output = Served> + Send
+    pub(super) fn server_stream<Req, Resp, F>(
+        self,
+        handler: fn(Call, Req) -> F,
+    ) -> impl Future<Output = Served> + Send
     where
         Req: Message + Default + 'static,
         Resp: Message + 'static,
@@ -83,7 +89,10 @@ impl Incoming {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
-            let handler = Handler { call: Some(call), handler: move |call, request| handler(call, request).map(to_wire) };
+            let handler = Handler {
+                call: Some(call),
+                handler: move |call, request| handler(call, request).map(to_wire),
+            };
             Ok(grpc(method, max_bytes).server_streaming(handler, request).await.map(Body::new))
         })
     }
@@ -120,7 +129,8 @@ impl Incoming {
 
     pub(super) fn reflection(self) -> impl Future<Output = Served> + Send {
         self.exchange(REFLECTION_BYTES, |call, parts, body| async move {
-            let body = Body::from_stream(body.into_data_stream().take_until(tokio::time::sleep(REFLECTION_TIMEOUT)));
+            let body =
+                Body::from_stream(body.into_data_stream().take_until(tokio::time::sleep(REFLECTION_TIMEOUT)));
             let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
             Ok(call_standard_service(&call, request).await)
         })
@@ -134,7 +144,13 @@ impl Incoming {
         let Self { session, method, request } = self;
         let (label, audience, is_stream) = (method.label, method.audience, method.kind != Kind::Unary);
         let timeout = deadline::timeout(request.headers());
-        session.exchange(Admit { label, audience, is_stream, extra_bytes }, timeout, request, error_response, handler)
+        session.exchange(
+            Admit { label, audience, is_stream, extra_bytes },
+            timeout,
+            request,
+            error_response,
+            handler,
+        )
     }
 }
 
@@ -144,7 +160,9 @@ async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<
     response.map(Body::new)
 }
 
-fn to_wire<T: 'static>(messages: Result<Messages<T>, Error>) -> Result<BoxStream<'static, Result<T, Status>>, Error> {
+fn to_wire<T: 'static>(
+    messages: Result<Messages<T>, Error>,
+) -> Result<BoxStream<'static, Result<T, Status>>, Error> {
     Ok(messages?.map_err(|error| status(&error)).boxed())
 }
 
@@ -169,7 +187,8 @@ async fn read_message(
         None => Ok(()),
     };
     let received = call.read_body(&mut body.into_data_stream(), check).await?;
-    let Some((is_compressed, _, message)) = split_prefix(&received).filter(|(_, length, rest)| rest.len() == *length)
+    let Some((is_compressed, _, message)) =
+        split_prefix(&received).filter(|(_, length, rest)| rest.len() == *length)
     else {
         return Err(Error::invalid("the request cannot be read: its message is missing or incomplete"));
     };
@@ -209,7 +228,11 @@ fn read_ahead(body: Body, reservation: Reservation) -> Body {
                 let reserve = || reservation.reserve_message(FRAME_OVERHEAD_BYTES + bytes.len());
                 let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
                 // A slice of the library's buffer would keep all of it.
-                Ok((Bytes::copy_from_slice(&bytes), memory.map_err(|error| status(&error))?, Arc::clone(&queued)))
+                Ok((
+                    Bytes::copy_from_slice(&bytes),
+                    memory.map_err(|error| status(&error))?,
+                    Arc::clone(&queued),
+                ))
             });
             let has_failed = frame.is_err();
             if queue.send(frame).is_err() || has_failed {
@@ -301,7 +324,9 @@ impl<Req: Message + Default, Resp> tonic::codec::Decoder for Codec<Req, Resp> {
         if let Some(guard) = self.guard {
             guard.check(buffer.chunk()).map_err(|error| status(&error))?;
         }
-        let unreadable = |error: prost::DecodeError| format!("the request cannot be read: {}", shorten(&error.to_string()));
+        let unreadable = |error: prost::DecodeError| {
+            format!("the request cannot be read: {}", shorten(&error.to_string()))
+        };
         Req::decode(buffer).map(Some).map_err(|error| status(&Error::invalid(unreadable(error))))
     }
 

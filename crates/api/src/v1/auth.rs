@@ -21,7 +21,10 @@ impl Call {
         })
     }
 
-    pub(crate) async fn change_auth(self, request: v1::ChangeAuthRequest) -> Result<v1::ChangeAuthResponse, Error> {
+    pub(crate) async fn change_auth(
+        self,
+        request: v1::ChangeAuthRequest,
+    ) -> Result<v1::ChangeAuthResponse, Error> {
         let of = self.service().change_auth(&self.context, access_change(request)?).await?;
         Ok(v1::ChangeAuthResponse { header: header(of) })
     }
@@ -45,12 +48,16 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         Some(Change::SetUser(v1::User { tokens, .. })) if !tokens.is_empty() => {
             return Err(Error::invalid("set_user takes no tokens: add them one by one"));
         }
-        Some(Change::SetUser(user)) => AccessChange::SetUser { name: user.name, roles: user.roles.into_iter().collect() },
+        Some(Change::SetUser(user)) => {
+            AccessChange::SetUser { name: user.name, roles: user.roles.into_iter().collect() }
+        }
         Some(Change::RemoveUser(name)) => AccessChange::RemoveUser { name },
         Some(Change::AddToken(v1::Token { user, sha256, expires_in_s, .. })) => {
             AccessChange::AddToken { user, sha256, created_s: 0, expires_s: expires_in_s }
         }
-        Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => AccessChange::RemoveToken { user, sha256 },
+        Some(Change::RemoveToken(v1::Token { user, sha256, .. })) => {
+            AccessChange::RemoveToken { user, sha256 }
+        }
         None => return Err(Error::invalid("the request has no change that this version knows")),
     })
 }
@@ -60,10 +67,20 @@ fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
         let (prefix, prefix_bytes) = text_or_bytes(&right.prefix);
         v1::KeyRight { prefix, prefix_bytes, read: right.read, write: right.write }
     };
-    let resources = |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
+    let resources =
+        |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
     let &Role { ref keys, operator, observer, backup, lease, quota } = role;
     let (keys, quota) = (keys.iter().map(right).collect(), (!quota.is_nothing()).then(|| resources(quota)));
-    v1::Role { name: name.to_owned(), keys, operator, observer, backup, lease, quota, used: used.map(resources) }
+    v1::Role {
+        name: name.to_owned(),
+        keys,
+        operator,
+        observer,
+        backup,
+        lease,
+        quota,
+        used: used.map(resources),
+    }
 }
 
 fn user(name: &str, user: &User) -> v1::User {

@@ -33,11 +33,17 @@ impl Call {
         Ok(v1::HealthResponse { header: Some(v1::Header { cluster_id, ..Default::default() }) })
     }
 
-    pub(crate) async fn member_list(self, request: v1::MemberListRequest) -> Result<v1::MemberListResponse, Error> {
+    pub(crate) async fn member_list(
+        self,
+        request: v1::MemberListRequest,
+    ) -> Result<v1::MemberListResponse, Error> {
         self.service().members(&self.context, request.serializable).await.map(member_list)
     }
 
-    pub(crate) async fn member_change(self, request: v1::MemberChangeRequest) -> Result<v1::MemberChangeResponse, Error> {
+    pub(crate) async fn member_change(
+        self,
+        request: v1::MemberChangeRequest,
+    ) -> Result<v1::MemberChangeResponse, Error> {
         let changes = request.changes.into_iter().map(member_change).collect::<Result<_, _>>()?;
         let v1::MemberListResponse { header, members, leader_id, last_index } =
             member_list(self.service().change_members(&self.context, changes).await?);
@@ -48,7 +54,8 @@ impl Call {
         self,
         request: v1::TransferLeadershipRequest,
     ) -> Result<v1::TransferLeadershipResponse, Error> {
-        let Reply { header: of, value: (id, leader) } = self.service().transfer_leadership(&self.context, &request.to).await?;
+        let Reply { header: of, value: (id, leader) } =
+            self.service().transfer_leadership(&self.context, &request.to).await?;
         Ok(v1::TransferLeadershipResponse { header: header(of), leader_id: id.get(), leader })
     }
 
@@ -82,8 +89,14 @@ fn member_change(change: v1::MemberChange) -> Result<MemberChange, Error> {
         }
         Some(Change::Promote(v1::PromoteMember { member })) => MemberChange::Promote { member },
         Some(Change::Remove(v1::RemoveMember { member })) => MemberChange::Remove { member },
-        Some(Change::Update(v1::UpdateMember { member, peer_urls })) => MemberChange::Update { member, peer_urls },
-        None => return Err(Error::invalid("a change is none of add, promote, remove and update: this node knows no other")),
+        Some(Change::Update(v1::UpdateMember { member, peer_urls })) => {
+            MemberChange::Update { member, peer_urls }
+        }
+        None => {
+            return Err(Error::invalid(
+                "a change is none of add, promote, remove and update: this node knows no other",
+            ));
+        }
     })
 }
 
@@ -92,7 +105,8 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
     let Members { membership: Membership { voters, learners, members, .. }, status } = reply.value;
     let known = status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
     let convert = |configured: ConfiguredMember| {
-        let known = known.iter().find(|known| known.id == configured.id).cloned().map(member).unwrap_or_default();
+        let known =
+            known.iter().find(|known| known.id == configured.id).cloned().map(member).unwrap_or_default();
         let learner = learners.contains(&configured.id);
         v1::Member {
             id: configured.id.get(),
@@ -153,7 +167,8 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         disk_full: node.disk_full,
         disk_stuck: node.write_blockers.contains(&WriteBlocker::DiskStuck),
         write_blockers: node.write_blockers.iter().map(write_blocker).collect(),
-        disk_usage: disk_usage.map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
+        disk_usage: disk_usage
+            .map(|usage| v1::DiskUsage { used_bytes: usage.used_bytes, data_dir_bytes: usage.dir_bytes }),
         feature_level: node.feature_level.into(),
         all_pinned: node.all_pinned,
         configuration_index: node.configuration_index.get(),
@@ -161,7 +176,8 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         warnings,
         leases: node.leases,
         latencies: latencies.collect(),
-        clock_ms: u64::try_from(clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        clock_ms: u64::try_from(clock.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis())
+            .unwrap_or(u64::MAX),
         others: Vec::new(),
     }
 }

@@ -38,10 +38,17 @@ impl Call {
         };
         let key = either("key", (delete.key, delete.key_bytes))?;
         let Reply { header: of, value } = self.service().delete(&self.context, key, options).await?;
-        Ok(v1::DeleteResponse { header: header(of), deleted: value.deleted, prev_kv: value.prev.first().map(key_value) })
+        Ok(v1::DeleteResponse {
+            header: header(of),
+            deleted: value.deleted,
+            prev_kv: value.prev.first().map(key_value),
+        })
     }
 
-    pub(crate) async fn delete_range(self, mut delete: v1::DeleteRangeRequest) -> Result<v1::DeleteRangeResponse, Error> {
+    pub(crate) async fn delete_range(
+        self,
+        mut delete: v1::DeleteRangeRequest,
+    ) -> Result<v1::DeleteRangeResponse, Error> {
         let request = DeleteRange {
             limit: delete.limit,
             prev_kv: delete.prev_kv,
@@ -63,7 +70,9 @@ impl Call {
         let consistency = consistency(list.serializable);
         let selection = selection(list, self.limits())?;
         let Reply { header: of, value } = self.service().list(&self.context, selection, consistency).await?;
-        Ok(self.offload(value.size_bytes(), move || v1::ListResponse { header: header(of), ..page(&value) }).await)
+        Ok(self
+            .offload(value.size_bytes(), move || v1::ListResponse { header: header(of), ..page(&value) })
+            .await)
     }
 }
 
@@ -75,7 +84,8 @@ pub(super) fn set_arguments(set: v1::SetRequest) -> Result<(Bytes, Option<Bytes>
         (lease, false) => Attachment::To(LeaseId::new(lease)),
         (_, true) => return Err(Error::invalid("lease and keep_lease are both given: give one of them")),
     };
-    let (key, value) = (either("key", (set.key, set.key_bytes))?, either("value", (set.value, set.value_bytes))?);
+    let (key, value) =
+        (either("key", (set.key, set.key_bytes))?, either("value", (set.value, set.value_bytes))?);
     if set.keep_value && !value.is_empty() {
         return Err(Error::invalid("a value and keep_value are both given: give one of them"));
     }
@@ -119,7 +129,10 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
     let revision = |revision| (revision != 0).then(|| Revision::new(revision));
     Ok(Selection {
         range,
-        created: Revisions { min: revision(list.min_create_revision), max: revision(list.max_create_revision) },
+        created: Revisions {
+            min: revision(list.min_create_revision),
+            max: revision(list.max_create_revision),
+        },
         modified: Revisions { min: revision(list.min_mod_revision), max: revision(list.max_mod_revision) },
         sort,
         reverse: list.reverse,
@@ -132,7 +145,12 @@ pub(super) fn selection(list: v1::ListRequest, limits: &Limits) -> Result<Select
 
 /// A page without a header.
 pub(super) fn page(page: &Page) -> v1::ListResponse {
-    v1::ListResponse { header: None, kvs: page.items.iter().map(key_value).collect(), more: page.more, count: page.count }
+    v1::ListResponse {
+        header: None,
+        kvs: page.items.iter().map(key_value).collect(),
+        more: page.more,
+        count: page.count,
+    }
 }
 
 /// The result of a DeleteRange without a header.

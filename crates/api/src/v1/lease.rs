@@ -11,7 +11,8 @@ use crate::call::Call;
 impl Call {
     pub(crate) async fn grant(self, grant: v1::GrantRequest) -> Result<v1::GrantResponse, Error> {
         let v1::GrantRequest { ttl_ms, id, name } = grant;
-        let reply = self.service().grant(&self.context, (id != 0).then(|| LeaseId::new(id)), ttl_ms, name).await?;
+        let reply =
+            self.service().grant(&self.context, (id != 0).then(|| LeaseId::new(id)), ttl_ms, name).await?;
         Ok(v1::GrantResponse { header: header(reply.header), id: reply.value.get(), ttl_ms })
     }
 
@@ -32,9 +33,13 @@ impl Call {
         Ok(self.service().keep_alive_stream(&self.context, leases).await?.map_ok(kept_alive).boxed())
     }
 
-    pub(crate) async fn time_to_live(self, request: v1::TimeToLiveRequest) -> Result<v1::TimeToLiveResponse, Error> {
+    pub(crate) async fn time_to_live(
+        self,
+        request: v1::TimeToLiveRequest,
+    ) -> Result<v1::TimeToLiveResponse, Error> {
         let v1::TimeToLiveRequest { id, keys, start_after } = request;
-        let reply = self.service().time_to_live(&self.context, LeaseId::new(id), keys.then_some(start_after)).await?;
+        let reply =
+            self.service().time_to_live(&self.context, LeaseId::new(id), keys.then_some(start_after)).await?;
         let LeaseStatus { time, keys } = reply.value;
         Ok(v1::TimeToLiveResponse {
             header: header(reply.header),
@@ -47,7 +52,8 @@ impl Call {
     }
 
     pub(crate) async fn leases(self, list: v1::LeaseListRequest) -> Result<v1::LeaseListResponse, Error> {
-        let reply = self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
+        let reply =
+            self.service().leases(&self.context, LeaseId::new(list.start_after), list.limit as usize).await?;
         let info = |LeaseInfo { id, ttl_ms, owner, label }| {
             let (name, granted_s) = label.map(|label| (label.name, label.since_s)).unwrap_or_default();
             v1::LeaseInfo { id: id.get(), ttl_ms, owner: owner.unwrap_or_default(), name, granted_s }
@@ -58,5 +64,9 @@ impl Call {
 }
 
 fn kept_alive(reply: Reply<KeptAlive>) -> v1::KeepAliveResponse {
-    v1::KeepAliveResponse { header: header(reply.header), id: reply.value.lease.get(), ttl_ms: reply.value.ttl_ms }
+    v1::KeepAliveResponse {
+        header: header(reply.header),
+        id: reply.value.lease.get(),
+        ttl_ms: reply.value.ttl_ms,
+    }
 }

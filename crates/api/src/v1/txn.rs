@@ -16,8 +16,11 @@ impl Call {
         let mut converter = Converter { limits: self.limits(), only_serializable: None };
         let txn = Txn { if_lease, ..converter.txn(txn)? };
         let consistency = consistency(converter.only_serializable == Some(true));
-        let Reply { header: of, value } = self.service().txn(&self.context, txn, request_id, consistency).await?;
-        Ok(self.offload(value.size_bytes(), move || v1::TxnResponse { header: header(of), ..results(value) }).await)
+        let Reply { header: of, value } =
+            self.service().txn(&self.context, txn, request_id, consistency).await?;
+        Ok(self
+            .offload(value.size_bytes(), move || v1::TxnResponse { header: header(of), ..results(value) })
+            .await)
     }
 }
 
@@ -35,7 +38,12 @@ impl Converter<'_> {
         let mut operations = |operations: Vec<v1::Op>| -> Result<Vec<Op>, Error> {
             operations.into_iter().map(|operation| self.operation(operation)).collect()
         };
-        Ok(Txn { if_lease: None, compare, success: operations(txn.success)?, failure: operations(txn.failure)? })
+        Ok(Txn {
+            if_lease: None,
+            compare,
+            success: operations(txn.success)?,
+            failure: operations(txn.failure)?,
+        })
     }
 
     fn operation(&mut self, operation: v1::Op) -> Result<Op, Error> {
@@ -54,7 +62,9 @@ impl Converter<'_> {
             Some(Wire::DeleteRange(delete)) => {
                 check_no_options(None, delete.if_lease, &delete.request_id)?;
                 if delete.limit > 0 {
-                    return Err(Error::invalid("a DeleteRange in a transaction has no limit: give it an end"));
+                    return Err(Error::invalid(
+                        "a DeleteRange in a transaction has no limit: give it an end",
+                    ));
                 }
                 Op::DeleteRange { prev_kv: delete.prev_kv, range: kv::deleted_range(delete, self.limits)? }
             }
@@ -107,12 +117,20 @@ fn compare(compare: v1::Compare) -> Result<Compare, Error> {
 }
 
 /// Rejects options on an operation that belong to the whole transaction.
-fn check_no_options(if_mod_revision: Option<u64>, if_lease: Option<u64>, request_id: &str) -> Result<(), Error> {
+fn check_no_options(
+    if_mod_revision: Option<u64>,
+    if_lease: Option<u64>,
+    request_id: &str,
+) -> Result<(), Error> {
     if if_mod_revision.is_some() {
-        return Err(Error::invalid("an operation has a condition: put it into the comparisons of the transaction"));
+        return Err(Error::invalid(
+            "an operation has a condition: put it into the comparisons of the transaction",
+        ));
     }
     if if_lease.is_some() || !request_id.is_empty() {
-        return Err(Error::invalid("an operation has an if_lease or a request_id: they belong to the whole transaction"));
+        return Err(Error::invalid(
+            "an operation has an if_lease or a request_id: they belong to the whole transaction",
+        ));
     }
     Ok(())
 }

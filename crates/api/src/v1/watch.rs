@@ -25,17 +25,22 @@ impl Call {
     ) -> Result<BoxStream<'static, Result<WatchBatch, Error>>, Error> {
         let start = match (watch.position.as_str(), watch.initial, watch.from_revision) {
             (_, true, 1..) => {
-                return Err(Error::invalid("a watch is either initial or has a from_revision: give one of them"));
+                return Err(Error::invalid(
+                    "a watch is either initial or has a from_revision: give one of them",
+                ));
             }
             ("", true, 0) => WatchStart::Initial,
             ("", false, 0) => WatchStart::Now,
             ("", false, from) => WatchStart::Revision(Revision::new(from)),
             (position, ..) => WatchStart::Resume(
-                Position::parse(position).ok_or_else(|| Error::invalid("position must be that of an earlier response"))?,
+                Position::parse(position)
+                    .ok_or_else(|| Error::invalid("position must be that of an earlier response"))?,
             ),
         };
         if watch.no_set && watch.no_delete {
-            return Err(Error::invalid("with both no_set and no_delete, there is nothing to tell: give one of them"));
+            return Err(Error::invalid(
+                "with both no_set and no_delete, there is nothing to tell: give one of them",
+            ));
         }
         let options = WatchOptions {
             sets: !watch.no_set,

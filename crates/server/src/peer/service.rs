@@ -352,7 +352,7 @@ impl Raft for RaftService {
                     // A copy of the directory must not take the member's address.
                     return Err(refused(&Refusal::RunsTwice { name: asks.name }));
                 }
-                let peer_urls = lograft_config::check_peer_urls(&asks.name, &asks.peer_urls);
+                let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
                 let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
                 self.change(MemberChange::Update { member: asks.name.clone(), peer_urls }).await?
             }

@@ -1,129 +1,47 @@
-//! The bodies of requests and responses, whose bytes count in the [budget](crate::budget) while they pass.
+//! The bodies of requests and responses, as the listener sees them.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use axum::BoxError;
 use bytes::Bytes;
-use futures_util::StreamExt;
 use http_body::{Body, Frame, SizeHint};
-use lograft_net::wording;
+use hyper::body::Incoming;
 use lograft_node::limits::KIB;
-use tokio::sync::mpsc;
-use tokio::time::{Sleep, sleep};
-use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::Status;
+use lograft_service::{Reservation, ResponsePermit};
 
-use super::framing::PartialMessage;
-use crate::api::ApiError;
-use crate::budget::{ReceivedBytes, RequestTicket};
-use lograft_actor::tasks::spawn;
+use super::usage::{ConnectionUsage, OpenRequest, Unread};
 
 /// A long response is handed over in parts of this size, because the HTTP library copies what it gets.
 const PART_BYTES: usize = 64 * KIB;
 
-/// What a frame of a stream takes while it waits, beside its bytes.
-const FRAME_BYTES: usize = 128;
+/// A response that the HTTP library has not asked for yet counts as this many unread bytes.
+const UNPOLLED_BYTES: usize = KIB;
 
-/// Why a body is not received any further.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", error.message)]
-pub(crate) struct BodyRefusal {
-    pub(crate) error: ApiError,
-    /// The same error, in the type that the gRPC library looks for.
-    #[source]
-    status: Status,
-}
-
-impl BodyRefusal {
-    fn boxed(error: ApiError) -> BoxError {
-        Box::new(Self { status: error.clone().into(), error })
-    }
-
-    /// Finds the `BodyRefusal` that caused this error, if any.
-    pub(crate) fn find<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
-        wording::causes(error).find_map(|cause| cause.downcast_ref())
-    }
-}
-
-/// The body of a request: its bytes count while anything holds it, and it has to arrive in time.
+/// The body of a request. Its data counts as useful work.
 #[derive(Debug)]
-pub(crate) struct IncomingBody<B> {
-    body: B,
-    ticket: Arc<RequestTicket>,
-    received: ReceivedBytes,
-    /// `None`: it is no call of gRPC, or a stream.
-    partial: Option<PartialMessage>,
-    /// How long it may take; `None` for a stream, which has no limit on time or size.
-    timeout: Option<Duration>,
-    /// Starts when the server first waits for the body.
-    deadline: Option<Pin<Box<Sleep>>>,
+pub(super) struct IncomingBody {
+    pub(super) body: Incoming,
+    pub(super) usage: Arc<ConnectionUsage>,
 }
 
-impl<B> IncomingBody<B> {
-    pub(crate) fn new(
-        body: B,
-        ticket: Arc<RequestTicket>,
-        timeout: Option<Duration>,
-        grpc_method: Option<&str>,
-    ) -> Self {
-        let max_bytes = ticket.max_request_bytes();
-        let partial = timeout.and(grpc_method).map(|method| PartialMessage::new(max_bytes, method));
-        Self { body, ticket, received: ReceivedBytes::default(), partial, timeout, deadline: None }
-    }
-}
-
-impl<B> Body for IncomingBody<B>
-where
-    B: Body<Data = Bytes> + Unpin,
-    B::Error: Into<BoxError>,
-{
+impl Body for IncomingBody {
     type Data = Bytes;
-    type Error = BoxError;
+    type Error = hyper::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match Pin::new(&mut self.body).poll_frame(context) {
-            Poll::Ready(Some(Ok(mut frame))) => {
-                if let Some(data) = frame.data_ref().filter(|data| !data.is_empty()) {
-                    self.ticket.progressed();
-                    if self.timeout.is_some() {
-                        let Self { ticket, received, .. } = &mut *self;
-                        ticket
-                            .receive(received, data.len())
-                            .map_err(|error| BodyRefusal::boxed(error.into()))?;
-                    }
-                }
-                if let (Some(partial), Some(data)) = (&mut self.partial, frame.data_mut()) {
-                    *data = partial.add(std::mem::take(data)).map_err(BodyRefusal::boxed)?;
-                }
-                Poll::Ready(Some(Ok(frame)))
-            }
-            Poll::Ready(Some(Err(error))) => Poll::Ready(Some(Err(error.into()))),
-            Poll::Ready(None) => {
-                // The library says what is wrong with it.
-                let rest = self.partial.as_mut().map(PartialMessage::take).filter(|rest| !rest.is_empty());
-                Poll::Ready(rest.map(|rest| Ok(Frame::data(rest))))
-            }
-            Poll::Pending => {
-                let Some(timeout) = self.timeout else { return Poll::Pending };
-                let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(timeout)));
-                if deadline.as_mut().poll(context).is_pending() {
-                    return Poll::Pending;
-                }
-                let message =
-                    format!("not applied: the body did not arrive within {} ms", timeout.as_millis());
-                Poll::Ready(Some(Err(BodyRefusal::boxed(ApiError::too_slow(message)))))
-            }
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        if matches!(&frame, Some(Ok(frame)) if frame.data_ref().is_some_and(|data| !data.is_empty())) {
+            self.usage.reset_flood_counter();
         }
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream() && self.partial.as_ref().is_none_or(PartialMessage::is_empty)
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -131,52 +49,26 @@ where
     }
 }
 
-/// The same body of a client's stream, read as it arrives.
-///
-/// If the client takes no responses, nobody asks for its next requests, and they would wait in the HTTP library, where
-/// nothing counts them. Here, all but the first frame that waits count, and the stream ends if they have no room.
-pub(super) fn read_ahead(body: axum::body::Body, ticket: Arc<RequestTicket>) -> axum::body::Body {
-    let (queue, frames) = mpsc::unbounded_channel();
-    spawn(async move {
-        // Each frame that waits holds a clone.
-        let (mut body, waiting) = (body.into_data_stream(), Arc::new(()));
-        loop {
-            let frame = tokio::select! {
-                frame = body.next() => frame,
-                () = queue.closed() => None,
-            };
-            let Some(frame) = frame else { return };
-            let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
-                let share =
-                    (Arc::strong_count(&waiting) > 1).then(|| ticket.backlog(FRAME_BYTES + bytes.len()));
-                let share = share.transpose().map_err(|error| BodyRefusal::boxed(error.into()))?;
-                // A part of the library's buffer would keep all of it.
-                Ok((Bytes::copy_from_slice(&bytes), share, Arc::clone(&waiting)))
-            });
-            let has_failed = frame.is_err();
-            if queue.send(frame).is_err() || has_failed {
-                return;
-            }
-        }
-    });
-    axum::body::Body::from_stream(
-        UnboundedReceiverStream::new(frames).map(|frame| frame.map(|(bytes, ..)| bytes)),
-    )
-}
-
-/// The body of a response: its bytes count until they have been written.
+/// The body of a response. Its bytes keep the request's reservation, and count as unread, until they are written.
 #[derive(Debug)]
 pub(crate) struct OutgoingBody {
     body: axum::body::Body,
-    /// What is left of the frame that was last taken from it.
+    /// What is left of the last frame.
     rest: Bytes,
-    /// `None` if the request was refused and this is the refusal.
-    ticket: Option<Arc<RequestTicket>>,
+    request: OpenRequest,
+    reservation: Option<Reservation>,
+    /// Set while it is the library's turn to poll, which it does not do as long as the client's window is closed.
+    unpolled: Option<Unread>,
 }
 
 impl OutgoingBody {
-    pub(crate) fn new(body: axum::body::Body, ticket: Option<Arc<RequestTicket>>) -> Self {
-        Self { body, rest: Bytes::new(), ticket }
+    pub(super) fn new(
+        body: axum::body::Body,
+        request: OpenRequest,
+        reservation: Option<Reservation>,
+    ) -> Self {
+        let unpolled = Some(request.0.unread(UNPOLLED_BYTES));
+        Self { body, rest: Bytes::new(), request, reservation, unpolled }
     }
 }
 
@@ -188,23 +80,27 @@ impl Body for OutgoingBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        self.unpolled = None;
         if self.rest.is_empty() {
-            let polled = ready!(Pin::new(&mut self.body).poll_frame(context));
-            if let Some(ticket) = &self.ticket {
-                ticket.progressed();
-            }
-            let bytes = match polled.transpose()?.map(Frame::into_data) {
-                Some(Ok(bytes)) => bytes,
-                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
-                None => return Poll::Ready(None),
-            };
-            self.rest = match &self.ticket {
-                Some(ticket) => ticket.send(bytes),
-                None => bytes,
-            };
+            let bytes =
+                match ready!(Pin::new(&mut self.body).poll_frame(context)).transpose()?.map(Frame::into_data)
+                {
+                    Some(Ok(bytes)) => bytes,
+                    Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                    None => return Poll::Ready(None),
+                };
+            let usage = &self.request.0;
+            let held = self.reservation.as_ref().map(|reservation| {
+                usage.reset_flood_counter();
+                (reservation.take_response_permit(bytes.len()), reservation.clone())
+            });
+            self.rest = Bytes::from_owner(Sent { _unread: usage.unread(bytes.len()), _held: held, bytes });
         }
+        self.unpolled = Some(self.request.0.unread(UNPOLLED_BYTES));
         let bytes = self.rest.len().min(PART_BYTES);
-        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(bytes)))))
+        let part =
+            if bytes == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(bytes) };
+        Poll::Ready(Some(Ok(Frame::data(part))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -222,11 +118,16 @@ impl Body for OutgoingBody {
     }
 }
 
-impl Drop for OutgoingBody {
-    fn drop(&mut self) {
-        if let Some(ticket) = &self.ticket {
-            ticket.give_back_room();
-        }
+/// Bytes of a response, with what they hold.
+struct Sent {
+    bytes: Bytes,
+    _unread: Unread,
+    _held: Option<(ResponsePermit, Reservation)>,
+}
+
+impl AsRef<[u8]> for Sent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
@@ -237,34 +138,24 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
-        let port = crate::budget::RequestBudget::new(&Default::default());
-        let connection = Arc::new(crate::budget::ConnectionBudget::new(port, None));
-        let ticket = connection.begin(&axum::http::Request::new(())).unwrap();
-        let (alive, mut dropped) = mpsc::channel::<()>(1);
-        let endless = futures_util::stream::repeat_with(move || {
-            let _ = &alive;
-            Ok::<_, BoxError>(Bytes::from_static(&[0; 1 << 20]))
-        });
-        let body = read_ahead(axum::body::Body::from_stream(endless), ticket);
-        dropped.recv().await;
-        let frames: Vec<_> = body.into_data_stream().collect().await;
-        assert_eq!(frames.len(), 17, "one that is free, 15 MiB with what they take, and the error");
-        assert!(BodyRefusal::find(frames[16].as_ref().unwrap_err()).is_some());
-    }
-
-    #[tokio::test]
-    async fn a_long_response_is_handed_over_in_parts() {
-        let mut left = 2 * PART_BYTES + 1;
-        let mut sending = OutgoingBody::new(vec![7; left].into(), None);
+    async fn a_long_response_is_handed_over_in_parts_and_is_unread_until_all_are_dropped() {
+        let (usage, mut left) = (Arc::new(ConnectionUsage::default()), 2 * PART_BYTES + 1);
+        let mut body = OutgoingBody::new(vec![7; left].into(), usage.begin(), None);
+        assert!(usage.unread_bytes() > 0, "before the first poll");
+        let mut parts = Vec::new();
         while left > 0 {
-            assert_eq!(sending.size_hint().exact(), Some(left as u64));
-            assert!(!sending.is_end_stream());
-            let frame = poll_fn(|context| Pin::new(&mut sending).poll_frame(context)).await;
+            assert_eq!(body.size_hint().exact(), Some(left as u64));
+            assert!(!body.is_end_stream());
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             let part = frame.expect("more is left").expect("it is in memory").into_data().expect("bytes");
             assert_eq!(part, vec![7; left.min(PART_BYTES)]);
             left -= part.len();
+            parts.push(part);
         }
-        assert!(sending.is_end_stream());
+        assert!(body.is_end_stream());
+        drop(body);
+        assert_eq!(usage.unread_bytes(), 2 * PART_BYTES + 1);
+        drop(parts);
+        assert_eq!(usage.unread_bytes(), 0);
     }
 }

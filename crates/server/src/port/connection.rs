@@ -10,10 +10,9 @@
 //! | whose certificate has expired, or is of an authority that is not trusted any more | in order, and after [`Timeouts::farewell`] at once |
 //! | with a response that nobody reads | after [`Timeouts::unread`], or twice that |
 //!
-//! The time limit of a request's body is in [`super::body`].
+//! The time limit of a request's body is `--request-timeout`.
 
-use std::convert::Infallible;
-use std::future::{Future, pending, poll_fn, ready};
+use std::future::{Future, pending, poll_fn};
 use std::io;
 use std::net::IpAddr;
 use std::pin::pin;
@@ -23,41 +22,31 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::BoxError;
-use axum::http::header::{CONNECTION, DATE};
-use axum::http::{HeaderValue, Request, Response, Version};
-use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
-use hyper::body::Incoming;
+use axum::http::Version;
+use futures_util::future::{BoxFuture, OptionFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use lograft_actor::Activity;
+use lograft_net::{Duplex, Stream};
+use lograft_service::admission::MAX_HEAD_BYTES;
+use lograft_service::{Error, Reason};
 use tokio::sync::watch;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 use tokio_util::io::InspectReader;
-use tonic::codegen::Service as _;
 use tracing::debug;
 
-use super::body::{IncomingBody, OutgoingBody, read_ahead};
 use super::frames::Frames;
 use super::handshakes::Handshakes;
 use super::paced_stream::PacedStream;
-use super::{Audience, Port};
-use crate::api::ApiError;
-use crate::api::caller::Caller;
-use crate::budget::{ConnectionBudget, MAX_HEADER_BYTES, RequestTicket};
-use crate::grpc::direct::{DirectMethod, Served};
-use crate::observe::audit::{Audit, AuditedRequest};
-use crate::observe::{TRACE, begin_trace, method};
+use super::requests::{Handler, Target};
+use super::usage::ConnectionUsage;
+use super::{Audience, Port, Routes};
 use crate::tls::{AcceptedStream, Certificate, HANDSHAKE};
-use crate::{grpc, http};
-use lograft_actor::Activity;
-use lograft_actor::metrics::Metrics;
-use lograft_actor::traces::Trace;
-use lograft_net::{Duplex, Stream};
-use lograft_os::clock::today;
 
 /// What a stream may send before it is read: a whole request, so that a Set never waits for a window.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// What a connection may send before it is read. Bytes are read as soon as they arrive and then count in
-/// [`crate::budget`], so this bounds only the bytes in between.
+/// the request's reservation, so this bounds only the bytes in between.
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// How long the head of an HTTP/1.1 request may take, from the end of the request before it.
 const HEAD: Duration = Duration::from_secs(90);
@@ -116,16 +105,13 @@ const MAX_LATE_FRAMES: usize = 16 << 10;
 /// 64 KiB: 625 MiB if ten thousand clients read nothing of their watches. The library's own limit is 400 KiB.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 
-/// The response to a request, while it is made.
-type Responding = BoxFuture<'static, Result<Response<OutgoingBody>, Infallible>>;
-
 type Http = auto::Builder<TokioExecutor>;
 
 /// HTTP/1.1 and HTTP/2, distinguished by their first bytes.
 fn http(max_streams: u32) -> Http {
     let mut http = auto::Builder::new(TokioExecutor::new());
     // More than that of a response waits where it counts.
-    http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEADER_BYTES);
+    http.http1().timer(TokioTimer::new()).header_read_timeout(HEAD).max_buf_size(2 * MAX_HEAD_BYTES);
     http.http2()
         .timer(TokioTimer::new())
         .auto_date_header(false)
@@ -136,7 +122,7 @@ fn http(max_streams: u32) -> Http {
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(MAX_HEADER_BYTES as u32);
+        .max_header_list_size(MAX_HEAD_BYTES as u32);
     http
 }
 
@@ -159,7 +145,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
         }
         Some(Ok(AcceptedStream::Tls(stream, shown))) => {
             if let (Some(audit), Some(shown)) = (&port.audit, &shown) {
-                audit.login(from, &shown.certificate);
+                audit.login(from, &shown.certificate.id(), shown.certificate.common_name());
             }
             let certificate = shown.as_ref().map(|shown| Arc::clone(&shown.certificate));
             let remote = Remote { from, certificate, is_private: true };
@@ -171,7 +157,8 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
         }
         Some(Ok(AcceptedStream::Plain(stream))) => {
             handshakes.failed("the other side does not speak TLS: it has to use https://");
-            turn_away(stream, ApiError::needs_tls()).await;
+            turn_away(stream, Error::rejected(Reason::TlsRequired, "this port speaks TLS: use https://"))
+                .await;
         }
         Some(Err(error)) => handshakes.failed(error),
         None => handshakes.failed("it took too long"),
@@ -196,10 +183,10 @@ async fn serve_stream(
     mut stopping: watch::Receiver<()>,
 ) {
     let timeouts = port.timeouts;
-    let budget = Arc::new(ConnectionBudget::new(port.budget.clone(), remote.from));
+    let usage = Arc::new(ConnectionUsage::new(remote.from, Arc::clone(&port.throttled)));
     let mut http = http(port.audience.max_streams());
     http.http1().header_read_timeout(HEAD.min(timeouts.idle));
-    let mut preface = Preface::new(&port, Arc::clone(&budget));
+    let mut preface = Preface::new(&port, Arc::clone(&usage));
     let (spoken, leaving) = (Arc::clone(&preface.spoken), Arc::new(AtomicBool::new(false)));
     let activity = (port.audience == Audience::Peers).then(Activity::default);
     let recorded = activity.clone();
@@ -209,11 +196,27 @@ async fn serve_stream(
         }
         preface.hear(bytes);
     });
-    let stream = PacedStream::new(stream, Arc::clone(&budget));
+    let stream = PacedStream::new(stream, Arc::clone(&usage));
     let is_client = port.audience == Audience::Clients;
-    let bounded =
-        BudgetedRoutes { port, remote, activity, budget: Arc::clone(&budget), leaving: Arc::clone(&leaving) };
-    let routes = Handler::Routes(Box::new(bounded));
+    let target = match port.routes.clone() {
+        Routes::Api(front_end) => {
+            let certificate_name =
+                remote.certificate.as_ref().and_then(|shown| shown.common_name()).map(Arc::from);
+            let (address, is_private) = (remote.from, remote.is_private);
+            let is_observer = port.audience == Audience::Observers;
+            let session = front_end.connect(lograft_service::Remote {
+                address,
+                certificate_name,
+                is_private,
+                is_observer,
+            });
+            Target::Api(Box::new(port), session)
+        }
+        Routes::Router(router) => {
+            Target::Router(Box::new(port), router, activity.map(|activity| (remote.certificate, activity)))
+        }
+    };
+    let routes = Handler { target, usage: Arc::clone(&usage), is_closing: Arc::clone(&leaving) };
     let mut served = pin!(serve_http(&http, Box::new(stream.clone()), routes));
     let mut first = pin!(sleep(timeouts.first_bytes));
     let mut periods = interval_at(Instant::now() + timeouts.unread, timeouts.unread);
@@ -231,11 +234,11 @@ async fn serve_stream(
                 }
             }
             _ = periods.tick() => {
-                if budget.next_period() {
+                if usage.next_period() {
                     debug!("closing a connection that does not read its responses");
                     return;
                 }
-                if idle.after(timeouts.unread, &budget) >= timeouts.idle {
+                if idle.after(timeouts.unread, &usage) >= timeouts.idle {
                     debug!("ending a connection without requests");
                     served.as_mut().graceful_shutdown();
                 }
@@ -285,8 +288,8 @@ struct IdleTime {
 
 impl IdleTime {
     /// This period has passed since the last look.
-    fn after(&mut self, period: Duration, budget: &ConnectionBudget) -> Duration {
-        let (open, begun) = budget.count();
+    fn after(&mut self, period: Duration, usage: &ConnectionUsage) -> Duration {
+        let (open, begun) = usage.requests();
         let is_quiet = open == 0 && begun == self.begun;
         *self = Self { lasted: if is_quiet { self.lasted + period } else { Duration::ZERO }, begun };
         self.lasted
@@ -294,9 +297,13 @@ impl IdleTime {
 }
 
 /// Answers each request with `error`, for a short time.
-pub(super) async fn turn_away(stream: Stream, error: ApiError) {
+pub(super) async fn turn_away(stream: Stream, error: Error) {
     let http = http(1);
-    let served = serve_http(&http, stream, Handler::Refusal(error));
+    let served = serve_http(
+        &http,
+        stream,
+        Handler { target: Target::Reject(error), usage: Arc::default(), is_closing: Arc::default() },
+    );
     // A client that has sent no request by then gets no response.
     let _ = timeout(TURN_AWAY, served).await;
 }
@@ -310,167 +317,6 @@ fn serve_http(
     http.serve_connection(TokioIo::new(stream), served)
 }
 
-/// What the requests of a connection get.
-enum Handler {
-    /// What the port serves.
-    Routes(Box<BudgetedRoutes>),
-    /// This error.
-    Refusal(ApiError),
-}
-
-impl hyper::service::Service<Request<Incoming>> for Handler {
-    type Response = Response<OutgoingBody>;
-    type Error = Infallible;
-    type Future = Responding;
-
-    fn call(&self, request: Request<Incoming>) -> Responding {
-        match self {
-            Self::Routes(routes) => {
-                if let Err(error) = routes.port.admits(&request) {
-                    return refused(&request, &error);
-                }
-                match routes.budget.begin(&request) {
-                    Ok(ticket) => routes.respond(request, ticket),
-                    Err(error) => refused(&request, &error.into()),
-                }
-            }
-            Self::Refusal(error) => refused(&request, error),
-        }
-    }
-}
-
-fn refused<B>(request: &Request<B>, error: &ApiError) -> Responding {
-    Box::pin(ready(Ok(refuse(request, error).map(|body| OutgoingBody::new(body, None)))))
-}
-
-/// Responds with the error in the request's own protocol. Over HTTP/1.1, the connection then ends.
-fn refuse<B>(request: &Request<B>, error: &ApiError) -> Response<axum::body::Body> {
-    if grpc::is_grpc(request) {
-        return tonic::Status::from(error.clone()).into_http();
-    }
-    let mut response = http::refuse(error);
-    // HTTP/2 has no such header.
-    if request.version() < Version::HTTP_2 {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    } else {
-        add_date(&mut response);
-    }
-    response
-}
-
-/// The library adds the header `Date` only over HTTP/1.1, because gRPC has no use for it.
-fn add_date<B>(response: &mut Response<B>) {
-    let date = HeaderValue::try_from(httpdate::fmt_http_date(today()));
-    response.headers_mut().insert(DATE, date.expect("a date is ASCII"));
-}
-
-/// The routes of a port, within its memory budgets.
-struct BudgetedRoutes {
-    port: Port,
-    remote: Remote,
-    /// On the peer port.
-    activity: Option<Activity>,
-    budget: Arc<ConnectionBudget>,
-    /// The connection ends with the next response.
-    leaving: Arc<AtomicBool>,
-}
-
-impl BudgetedRoutes {
-    fn respond(&self, request: Request<Incoming>, ticket: Arc<RequestTicket>) -> Responding {
-        let is_grpc = grpc::is_grpc(&request);
-        let exchange = self.exchange(&request, is_grpc, Arc::clone(&ticket));
-        let (mut head, body) = request.into_parts();
-        if let (Some(certificate), Audience::Peers) = (&self.remote.certificate, self.port.audience) {
-            head.extensions.insert(Arc::clone(certificate));
-        }
-        if let Some(activity) = &self.activity {
-            head.extensions.insert(activity.clone());
-        }
-        // The peer port refuses a large message from an unauthenticated caller by its first bytes, so it must see them at once.
-        let is_buffered = is_grpc && self.port.audience != Audience::Peers;
-        let (timeout, method) =
-            (self.port.body_timeout(head.uri.path()), is_buffered.then(|| head.uri.path()));
-        if self.port.is_stream_of_client(head.uri.path()) {
-            let body = read_ahead(axum::body::Body::new(body), Arc::clone(&ticket));
-            let body = IncomingBody::new(body, ticket, timeout, method);
-            return exchange.serve(self.port.routes.clone().call(Request::from_parts(head, body)));
-        }
-        let body = IncomingBody::new(body, ticket, timeout, method);
-        let request = Request::from_parts(head, body);
-        match self.port.direct.clone().zip(DirectMethod::of(&request)) {
-            Some((direct, DirectMethod::Get)) => exchange.serve(direct.get(request)),
-            Some((direct, DirectMethod::Set)) => exchange.serve(direct.set(request)),
-            None => exchange.serve(self.port.routes.clone().call(request)),
-        }
-    }
-
-    fn exchange<B>(&self, request: &Request<B>, is_grpc: bool, ticket: Arc<RequestTicket>) -> Exchange {
-        let (Port { metrics, audit, .. }, remote) = (&self.port, &self.remote);
-        let is_http_2 = request.version() >= Version::HTTP_2;
-        Exchange {
-            ticket,
-            caller: Caller::of(request.headers(), remote.certificate.as_deref(), remote.is_private),
-            audited: audit.as_ref().map(|_| AuditedRequest {
-                line: format!("{} {}", request.method(), request.uri().path()),
-                certificate: remote.certificate.clone(),
-            }),
-            trace: metrics.as_ref().and_then(|metrics| begin_trace(metrics, request)),
-            measured: metrics.clone().map(|metrics| (metrics, method(request.uri().path()), Instant::now())),
-            // HTTP/2 has another way to say that.
-            leaving: (!is_http_2).then(|| Arc::clone(&self.leaving)),
-            needs_date: is_http_2 && !is_grpc,
-        }
-    }
-}
-
-/// What surrounds a request and its response, whoever serves it.
-struct Exchange {
-    ticket: Arc<RequestTicket>,
-    caller: Option<Caller>,
-    audited: Option<AuditedRequest>,
-    trace: Option<Trace>,
-    /// With its method, and when it began.
-    measured: Option<(Arc<Metrics>, &'static str, Instant)>,
-    /// Whether the connection ends with this response.
-    leaving: Option<Arc<AtomicBool>>,
-    /// See [`add_date`].
-    needs_date: bool,
-}
-
-impl Exchange {
-    /// Nothing here is `async`, which would hold `served` twice: see `docs/decisions/write-path.md`.
-    fn serve(self, served: impl Served) -> Responding {
-        let Self { ticket, caller, audited, trace, measured, leaving, needs_date } = self;
-        let served = Audit::scope(audited, TRACE.scope(trace.clone(), Caller::scope_of(caller, served)));
-        Box::pin(Arc::clone(&ticket).scope(served).map(move |Ok(mut response)| {
-            if leaving.is_some_and(|leaving| leaving.load(Ordering::Relaxed)) {
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-            if needs_date {
-                add_date(&mut response);
-            }
-            if let Some((metrics, method, begun)) = measured {
-                metrics.served(method, code(&response), begun.elapsed());
-            }
-            if let Some(trace) = trace {
-                trace.end(code(&response));
-            }
-            Ok(response.map(|body| OutgoingBody::new(body, Some(ticket))))
-        }))
-    }
-}
-
-/// The code of a response, for the metrics.
-fn code<B>(response: &Response<B>) -> &'static str {
-    // A refusal has only headers. The status of any other gRPC response is at its end, and is hardly ever an error.
-    match tonic::Status::from_header_map(response.headers()) {
-        Some(status) => http::code_name(status.code()),
-        None if response.status().is_client_error() => "CLIENT_ERROR",
-        None if response.status().is_server_error() => "SERVER_ERROR",
-        None => "OK",
-    }
-}
-
 /// Finds out when a client has said which protocol it speaks, and how many frames it sends.
 struct Preface {
     /// How much of HTTP/2's preface has come.
@@ -480,16 +326,16 @@ struct Preface {
     without_tls: Option<Arc<Handshakes>>,
     /// Once it speaks HTTP/2.
     frames: Option<Frames>,
-    budget: Arc<ConnectionBudget>,
+    usage: Arc<ConnectionUsage>,
 }
 
 /// The first bytes over HTTP/2. Anything else is HTTP/1.1.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 impl Preface {
-    fn new(port: &Port, budget: Arc<ConnectionBudget>) -> Self {
+    fn new(port: &Port, usage: Arc<ConnectionUsage>) -> Self {
         let without_tls = port.tls.is_none().then(|| Arc::clone(&port.handshakes));
-        Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, budget }
+        Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, usage }
     }
 
     fn hear(&mut self, bytes: &[u8]) {
@@ -511,7 +357,7 @@ impl Preface {
             }
         }
         if let Some(frames) = &mut self.frames {
-            self.budget.heard(frames.count(rest));
+            self.usage.count_frames(frames.count(rest));
         }
     }
 }

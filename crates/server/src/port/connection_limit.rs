@@ -15,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use crate::api::ApiError;
 use lograft_actor::tenants::network;
+use lograft_service::{Error, Reason};
 
 /// How many connections over the limit may wait for the reason at a time.
 const TURNED_AWAY: usize = 16;
@@ -106,7 +106,7 @@ pub(super) enum Place {
     /// A place.
     Served(ConnectionPlace),
     /// No place: the connection is told this reason.
-    TurnedAway(OwnedSemaphorePermit, ApiError),
+    TurnedAway(OwnedSemaphorePermit, Error),
     /// Nothing.
     Closed,
 }
@@ -169,7 +169,13 @@ impl Places {
             warn!(limit, "as many {of} are connected as may be: more are turned away");
         }
         match Arc::clone(&self.turned_away).try_acquire_owned() {
-            Ok(slot) => Place::TurnedAway(slot, ApiError::too_many_connections(of, limit)),
+            Ok(slot) => {
+                let message = format!(
+                    "not applied: this node has {limit} connections of {of} and takes no more (--max-connections): ask \
+                     another node, or try again later"
+                );
+                Place::TurnedAway(slot, Error::rejected(Reason::TooManyConnections, message))
+            }
             Err(_) => Place::Closed,
         }
     }

@@ -16,11 +16,14 @@ use std::sync::Arc;
 use axum::http::header::HOST;
 use axum::http::{Request, Version};
 
-use crate::api::ApiError;
 use lograft_config::{HttpUrl, ServerConfig};
+use lograft_service::{Error, Reason, quote};
 
 /// What balancers and kubelets ask, by whatever name they have. The response is a word or two.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/health"];
+
+/// A longer name is not quoted a second time in the advice.
+const MAX_SUGGESTED_BYTES: usize = 100;
 
 /// Top-level domains that no site on the internet can have. The last one is that of services in Kubernetes.
 const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
@@ -44,7 +47,7 @@ impl Hosts {
     ///
     /// # Errors
     /// The name that it uses is none of the node's.
-    pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), ApiError> {
+    pub(super) fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         let uri = request.uri();
         let is_probe = PROBES.contains(&uri.path()) && uri.query().is_none();
         if request.version() >= Version::HTTP_2 || is_probe {
@@ -54,7 +57,15 @@ impl Hosts {
             request.headers().get_all(HOST).iter().map(|host| String::from_utf8_lossy(host.as_bytes()));
         let mut names = headers.chain(uri.authority().map(|authority| authority.as_str().into()));
         match names.find(|host| !self.are(host)) {
-            Some(host) => Err(ApiError::other_host(without_port(&host))),
+            Some(host) => {
+                let host = quote(without_port(&host));
+                let message = format!(
+                    "this node is not known as {host}: use its address, or start it with --allowed-host {} if it may be \
+                     reached by that name",
+                    if host.len() <= MAX_SUGGESTED_BYTES { host.trim_matches('"') } else { "NAME" }
+                );
+                Err(Error::rejected(Reason::ForbiddenOrigin, message))
+            }
             None => Ok(()),
         }
     }

@@ -9,19 +9,22 @@
 //! | What | Guard | When it is used up |
 //! |---|---|---|
 //! | file descriptors | [`connection_limit`]; [`connection`] ends those that are idle | the connection is told why, and closed |
-//! | memory | the [`RequestBudget`], which [`body`] charges | the request is refused |
+//! | memory | [`lograft_service::admission`]; [`body`] keeps the reservation | the request is refused |
 //! | time of the thread | [`handshakes`] before the first byte, [`paced_stream`] after it | the connection waits for its turn |
 //!
 //! Each port has its own guards, so that a flood of clients keeps no peer out.
 
-pub(crate) mod body;
+mod body;
 pub(crate) mod connection;
 pub(crate) mod connection_limit;
 mod frames;
-pub(crate) mod framing;
 mod handshakes;
 pub(crate) mod hosts;
 mod paced_stream;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod usage;
 
 use std::io;
 use std::net::IpAddr;
@@ -32,7 +35,13 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{HeaderName, Request};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
-use lograft_node::limits::Limits;
+use lograft_actor::rate_limited_log::RateLimitedLog;
+use lograft_api::FrontEnd;
+use lograft_api::grpc::is_grpc;
+use lograft_api::http::{foreign_origin, is_foreign};
+use lograft_service::admission::MAX_EXECUTING;
+use lograft_service::audit::AuditLog;
+use lograft_service::{Detail, Error, Reason, quote};
 use lograft_types::ClusterId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -43,12 +52,6 @@ use connection_limit::{Place, Places};
 use handshakes::Handshakes;
 use hosts::Hosts;
 
-use crate::api::{Api, ApiError};
-use crate::budget::{self, RequestBudget, WORKING};
-use crate::grpc::direct::DirectCalls;
-use crate::grpc::is_grpc;
-use crate::http::is_foreign;
-use crate::observe::audit::Audit;
 use crate::tls::Tls;
 use lograft_actor::change_feed::MAX_WATCHES;
 use lograft_actor::metrics::Metrics;
@@ -59,8 +62,6 @@ use lograft_proto::CLUSTER_ID;
 /// A listener, and where it listens according to the settings.
 pub(crate) type Bound = (Listener, HttpUrl);
 
-/// How long a stream of reflection may take. Tools keep one open while they work.
-const REFLECTION: Duration = Duration::from_secs(300);
 /// How long the accept loop pauses when the system has no file descriptor left, unless a connection ends first.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
@@ -69,17 +70,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 ///
 /// 10 s: a probe makes a connection each time, and Prometheus connects again.
 const OBSERVER_PATIENCE: Duration = Duration::from_secs(10);
-
-/// The streams of peers. Both ends notice by themselves when one hangs.
-const PEER_STREAMS: [&str; 4] = [
-    "/lograft.v1.Raft/AppendEntries",
-    "/lograft.v1.Raft/Pulse",
-    "/lograft.v1.Raft/Forward",
-    "/lograft.v1.Raft/InstallSnapshot",
-];
-
-/// The stream of a client that keeps leases alive.
-const KEEP_ALIVE: &str = "/lograft.v1.Lease/KeepAlive";
 
 /// How long a server waits for its open requests when it shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,27 +98,34 @@ impl Audience {
     /// Concurrent requests on one connection, streams among them; more wait in the client.
     const fn max_streams(self) -> u32 {
         match self {
-            // A client may have all watches of a node, and still be served: see `budget::for_work`.
-            Self::Clients => (MAX_WATCHES + WORKING) as u32,
+            // A client may have all watches of a node, and still be served.
+            Self::Clients => (MAX_WATCHES + MAX_EXECUTING) as u32,
             // A link has two streams and a few single calls.
             Self::Peers | Self::Observers => 64,
         }
     }
 }
 
+/// What a port serves.
+#[derive(Clone)]
+pub(crate) enum Routes {
+    /// The client API, under admission control.
+    Api(Arc<FrontEnd>),
+    /// The peer service, or the fixed responses of a node that is still bootstrapping.
+    Router(Router),
+}
+
 /// What a port serves, and its limits. All listeners of the port share it.
 #[derive(Clone)]
 pub(crate) struct Port {
     audience: Audience,
-    routes: Router,
-    /// Comes before the routes.
-    direct: Option<Arc<DirectCalls>>,
-    budget: RequestBudget,
+    routes: Routes,
+    /// How often a connection was throttled.
+    throttled: Arc<RateLimitedLog>,
     timeouts: Timeouts,
     tls: Option<Arc<Tls>>,
     handshakes: Arc<Handshakes>,
-    metrics: Option<Arc<Metrics>>,
-    audit: Option<Arc<Audit>>,
+    audit: Option<Arc<AuditLog>>,
     /// Requests that are meant for another cluster are refused. `None`: the node does not know its own yet.
     cluster: Option<ClusterId>,
     /// The cluster whose backup this one began with.
@@ -136,20 +133,12 @@ pub(crate) struct Port {
     /// By which names it may be reached.
     hosts: Hosts,
     places: Arc<Places>,
-    /// How long the body of a request may take.
-    body: Duration,
     grace: Grace,
 }
 
 impl Port {
     /// A port for at most `connections`.
-    pub(crate) fn new(
-        audience: Audience,
-        routes: Router,
-        limits: &Limits,
-        connections: usize,
-        grace: Grace,
-    ) -> Self {
+    pub(crate) fn new(audience: Audience, routes: Routes, connections: usize, grace: Grace) -> Self {
         let timeouts = match audience {
             Audience::Clients | Audience::Peers => Timeouts::default(),
             Audience::Observers => {
@@ -159,23 +148,20 @@ impl Port {
         Self {
             audience,
             routes,
-            direct: None,
-            budget: RequestBudget::new(limits),
+            throttled: Arc::default(),
             timeouts,
             tls: None,
             handshakes: Arc::new(Handshakes::new(audience.as_str())),
-            metrics: None,
             audit: None,
             cluster: None,
             replaced: None,
             hosts: Hosts::default(),
             places: Arc::new(Places::new(audience.as_str(), connections)),
-            body: Duration::from_millis(limits.request_timeout_ms),
             grace,
         }
     }
 
-    /// Measures its connections and its requests.
+    /// Exports the metrics of its connections and its memory.
     pub(crate) fn measured(self, metrics: &Arc<Metrics>) -> Self {
         let (places, handshakes) = (Arc::clone(&self.places), Arc::clone(&self.handshakes));
         metrics.read("lograft_client_connections", "Connections of clients.", move || places.taken() as f64);
@@ -183,21 +169,19 @@ impl Port {
         metrics.read("lograft_refused_connections", "Connections of clients that got no place.", move || {
             places.refused() as f64
         });
-        let budget = self.budget.clone();
+        let throttled = Arc::clone(&self.throttled);
         metrics.read(
             "lograft_slowed_connections",
             "How often a connection sent much and asked for nothing.",
-            move || budget.slowed() as f64,
+            move || throttled.total() as f64,
         );
         metrics.read("lograft_tls_failures", "TLS handshakes of clients that failed.", move || {
             handshakes.failures() as f64
         });
-        Self { metrics: Some(Arc::clone(metrics)), ..self }
-    }
-
-    /// The same for routes that serve the keys of this API: the most frequent calls go there directly.
-    pub(crate) fn calling(self, api: Api) -> Self {
-        Self { direct: Some(Arc::new(DirectCalls::new(api, self.routes.clone()))), ..self }
+        if let Routes::Api(front_end) = &self.routes {
+            front_end.admission().register_metrics(metrics);
+        }
+        self
     }
 
     /// The same for a restored cluster, which also takes requests that are meant for this one.
@@ -206,7 +190,7 @@ impl Port {
     }
 
     /// The same for a node that notes what clients do.
-    pub(crate) fn audited(self, audit: Option<Arc<Audit>>) -> Self {
+    pub(crate) fn audited(self, audit: Option<Arc<AuditLog>>) -> Self {
         Self { audit, ..self }
     }
 
@@ -221,12 +205,12 @@ impl Port {
     }
 
     /// Checks that a request is not meant for another cluster, and that no web page has sent it by a name of its own.
-    fn admits<B>(&self, request: &Request<B>) -> Result<(), ApiError> {
+    fn check<B>(&self, request: &Request<B>) -> Result<(), Error> {
         if self.tls.is_none() {
             self.hosts.check(request)?;
         }
         if is_grpc(request) && is_foreign(request.headers(), request.uri()) {
-            return Err(ApiError::foreign_page());
+            return Err(foreign_origin());
         }
         let (Some(own), Some(meant)) =
             (self.cluster, request.headers().get(const { HeaderName::from_static(CLUSTER_ID) }))
@@ -237,7 +221,12 @@ impl Port {
         if parsed.is_some_and(|meant| meant == own || Some(meant) == self.replaced) {
             return Ok(());
         }
-        Err(ApiError::other_cluster(own, &String::from_utf8_lossy(meant.as_bytes())))
+        let message = format!(
+            "not applied: this node is of cluster {own}, and the request is for cluster {}: give a client the endpoints of \
+             one cluster only",
+            parsed.map_or_else(|| quote(meant), |meant| meant.to_string())
+        );
+        Err(Error::rejected(Reason::WrongCluster, message).with_detail(Detail::Cluster(own)))
     }
 
     /// The tasks that serve this port on these listeners until the node stops, with TLS where the URL says so.
@@ -268,21 +257,6 @@ impl Port {
     #[cfg(test)]
     pub(crate) fn with_timeouts(self, timeouts: Timeouts) -> Self {
         Self { timeouts, ..self }
-    }
-
-    /// Whether a client sends more requests on this call while it is answered.
-    fn is_stream_of_client(&self, path: &str) -> bool {
-        self.audience == Audience::Clients && (path == KEEP_ALIVE || path.starts_with(budget::REFLECTION))
-    }
-
-    /// How long the body of a request may take. `None` for a stream that has no known end.
-    fn body_timeout(&self, path: &str) -> Option<Duration> {
-        match self.audience {
-            Audience::Clients if path.starts_with(budget::REFLECTION) => Some(REFLECTION),
-            Audience::Clients if path == KEEP_ALIVE => None,
-            Audience::Peers if PEER_STREAMS.contains(&path) => None,
-            Audience::Clients | Audience::Peers | Audience::Observers => Some(self.body),
-        }
     }
 }
 

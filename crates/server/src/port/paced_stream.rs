@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-use crate::budget::ConnectionBudget;
+use super::usage::ConnectionUsage;
 
 /// More than this is sent before anything else is written.
 const MOST_BYTES: usize = 64 << 10;
@@ -58,7 +58,7 @@ pub(super) struct PacedStream<S>(Arc<Mutex<Inner<S>>>);
 struct Inner<S> {
     stream: S,
     unsent: BytesMut,
-    budget: Arc<ConnectionBudget>,
+    usage: Arc<ConnectionUsage>,
     /// What was read in this turn.
     read_bytes: usize,
     /// What was sent in this turn.
@@ -89,11 +89,11 @@ impl<S> Clone for PacedStream<S> {
 }
 
 impl<S: AsyncWrite + Unpin> PacedStream<S> {
-    pub(super) fn new(stream: S, budget: Arc<ConnectionBudget>) -> Self {
+    pub(super) fn new(stream: S, usage: Arc<ConnectionUsage>) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             stream,
             unsent: BytesMut::new(),
-            budget,
+            usage,
             read_bytes: 0,
             sent_bytes: 0,
             begun: 0,
@@ -167,10 +167,10 @@ impl<S> Inner<S> {
             ready!(pause.as_mut().poll(context));
             self.pause = None;
         }
-        if self.budget.is_noisy(NOISE_FRAMES, TURN_FRAMES) {
+        if self.usage.is_flooding(NOISE_FRAMES, TURN_FRAMES) {
             return self.pause.insert(Box::pin(sleep(PAUSE))).as_mut().poll(context);
         }
-        let (_, begun) = self.budget.count();
+        let (_, begun) = self.usage.requests();
         let requests = begun - self.begun;
         match self.turn {
             Turn::Own => {}
@@ -216,32 +216,29 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
 
 #[cfg(test)]
 mod tests {
-    use lograft_node::limits::Limits;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
-    use crate::budget::RequestBudget;
 
-    fn gathered(stream: DuplexStream) -> (PacedStream<DuplexStream>, Arc<ConnectionBudget>) {
-        let budget = Arc::new(ConnectionBudget::new(RequestBudget::new(&Limits::default()), None));
-        (PacedStream::new(stream, Arc::clone(&budget)), budget)
+    fn gathered(stream: DuplexStream) -> (PacedStream<DuplexStream>, Arc<ConnectionUsage>) {
+        let usage = Arc::new(ConnectionUsage::default());
+        (PacedStream::new(stream, Arc::clone(&usage)), usage)
     }
 
     #[tokio::test]
     async fn who_only_makes_noise_is_read_slowly() {
         let (mut client, server) = duplex(1 << 20);
-        let (mut gathered, budget) = gathered(server);
+        let (mut gathered, usage) = gathered(server);
         let mut slowed = async |frames: usize| {
-            let before = budget.slowed();
-            budget.heard(frames);
+            let before = usage.throttled.total();
+            usage.count_frames(frames);
             client.write_all(b"x").await.unwrap();
             gathered.read_exact(&mut [0]).await.unwrap();
-            budget.slowed() - before
+            usage.throttled.total() - before
         };
         assert_eq!(slowed(NOISE_FRAMES).await, 0);
         assert_eq!(slowed(1).await, 1);
-        let request = axum::http::Request::new(());
-        let _exchange = budget.begin(&request).unwrap();
+        usage.reset_flood_counter();
         assert_eq!(slowed(NOISE_FRAMES).await, 0, "something has come of it");
     }
 

@@ -16,8 +16,7 @@ use tracing::{info, warn};
 
 use super::error::StartError;
 use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::{bootstrap_peer_router, newcomer_router};
-use crate::api::ApiError;
+use super::routes::{bootstrap_peer_router, bootstrapping, newcomer_router};
 use crate::peer::Dialer;
 use crate::peer::join::{FounderInfo, JoinResult, JoinedMember, MAX_CALLERS, Newcomer, NewcomerService};
 use crate::server::systemd;
@@ -213,7 +212,7 @@ pub(super) async fn become_member(
     let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
     let listeners = Listeners::bind(config, None).await?;
     let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
-    systemd::ready(&ApiError::waits_for(&missing.borrow()).message);
+    systemd::ready(bootstrapping(&missing.borrow()).message());
     let outcome = newcomer.ask(&mut called, &awaited).await;
     // The ports are bound again when the node serves.
     ports.shutdown().await;

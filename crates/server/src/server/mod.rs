@@ -6,11 +6,11 @@
 
 mod address;
 mod directory;
+mod environment;
 mod error;
 mod ports;
 mod rights;
 pub(crate) mod routes;
-mod status;
 pub mod systemd;
 
 use std::net::SocketAddr;
@@ -32,18 +32,21 @@ use tracing::{info, warn};
 use address::OwnAddress;
 use directory::{OpenDirectory, become_member, open};
 use ports::{Listeners, Ports, PortsTls};
-use routes::{client_router, observer_router, peer_router};
+use routes::peer_router;
 
-use crate::api::{Api, Exposure};
-use crate::observe::audit::Audit;
 use crate::peer::{Dialer, Gate, Listed, Neighbours, OwnIntroduction, RaftService, Supervisor};
 use crate::port::Audience;
+use crate::port::Routes;
+use environment::{Exposure, ServerEnvironment};
 use lograft_actor::metrics::{Metrics, Stage};
 use lograft_actor::tasks::blocking;
 use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
+use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
 use lograft_os::clock::today;
+use lograft_service::audit::AuditLog;
+use lograft_service::{Service, ServiceConfig, Timing};
 
 pub(crate) use directory::{check_backup, check_standing, new_incarnation};
 pub use directory::{found_directory, in_memory_warning, open_directory};
@@ -119,12 +122,20 @@ impl Server {
 
         let (stop_ports, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
-        let api = Api::new(handle.clone(), files.clone(), env!("CARGO_PKG_VERSION"))
-            .with_exposure(exposure(&config, &tls))
-            .with_audit(audit.clone())
-            .with_startup_warnings(startup_warnings(&config))
-            .with_neighbours(Arc::new(Neighbours::new(dialer.clone())));
-        api.measure();
+        let neighbours = Neighbours::new(dialer.clone());
+        let (exposure, startup_warnings) = (exposure(&config, &tls), startup_warnings(&config));
+        let service = Service::new(ServiceConfig {
+            handle: handle.clone(),
+            files: files.clone(),
+            audit_log: audit.clone(),
+            environment: Box::new(ServerEnvironment {
+                exposure,
+                startup_warnings,
+                neighbours: neighbours.clone(),
+            }),
+            version: env!("CARGO_PKG_VERSION"),
+            timing: Timing::default(),
+        });
         let raft = RaftService::new(
             peer_handle.clone(),
             handle.clone(),
@@ -133,14 +144,15 @@ impl Server {
             stopping.clone(),
         );
         let raft = with_registry(raft, &config, meta, &dialer, &tls);
-        let ports = member_ports(&config, meta, &api, raft, audit).serve(listeners, &tls, &stopping);
+        let ports =
+            member_ports(&config, meta, &service, &neighbours, raft, audit).serve(listeners, &tls, &stopping);
 
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor =
             Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
         background.spawn(supervisor.measured(metrics).run().boxed());
         if config.disable_rights {
-            background.spawn(rights::disable(api).map(drop).boxed());
+            background.spawn(rights::disable(service).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
@@ -281,9 +293,9 @@ async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Dire
     Ok(directory)
 }
 
-fn open_audit(config: &ServerConfig) -> Result<Option<Arc<Audit>>, StartError> {
+fn open_audit(config: &ServerConfig) -> Result<Option<Arc<AuditLog>>, StartError> {
     let Some(path) = &config.audit_log else { return Ok(None) };
-    let audit = Audit::open(path, config.audit_log_required);
+    let audit = AuditLog::open(path, config.audit_log_required);
     Ok(Some(Arc::new(audit.map_err(|source| StartError::AuditLog { path: path.clone(), source })?)))
 }
 
@@ -296,7 +308,7 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
             .map_err(|error| StartError::Collector { url: collector.to_string(), why: error.to_string() })
     });
     Ok(Arc::new(
-        Metrics::new(config.slow_request, crate::observe::methods()).with_traces(traces.transpose()?),
+        Metrics::new(config.slow_request, lograft_api::metric_labels()).with_traces(traces.transpose()?),
     ))
 }
 
@@ -349,14 +361,15 @@ fn with_registry(
 fn member_ports(
     config: &ServerConfig,
     meta: &Meta,
-    api: &Api,
+    service: &Service,
+    neighbours: &Neighbours,
     raft: RaftService,
-    audit: Option<Arc<Audit>>,
+    audit: Option<Arc<AuditLog>>,
 ) -> Ports {
-    let peers =
-        peer_router(NodeHandle::clone(api.handle()), Gate::new(raft.reporting(Arc::new(api.clone()))));
-    let mut ports = Ports::new(config, observer_router(api.clone()), client_router(api.clone()), peers);
-    let clients = ports.clients.calling(api.clone()).measured(api.handle().metrics()).audited(audit);
+    let peers = peer_router(service.handle().clone(), Gate::new(raft.reporting(Arc::new(service.clone()))));
+    let api = || Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone())));
+    let mut ports = Ports::new(config, api(), api(), peers);
+    let clients = ports.clients.measured(service.handle().metrics()).audited(audit);
     ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);
     ports
 }

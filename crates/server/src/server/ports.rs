@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::Router;
 use futures_util::future::{BoxFuture, FutureExt};
 use lograft_os::process::descriptor_limit;
 use tokio::runtime::{Handle, Runtime};
@@ -16,7 +15,7 @@ use tracing::warn;
 use super::error::StartError;
 use crate::port::connection_limit::ConnectionLimits;
 use crate::port::hosts::Hosts;
-use crate::port::{Audience, Bound, Grace, Port};
+use crate::port::{Audience, Bound, Grace, Port, Routes};
 use crate::tls::{self, Tls, Verifier};
 use lograft_config::{HttpUrl, PortTls, ServerConfig};
 use lograft_net::Listener;
@@ -113,10 +112,10 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    pub(super) fn new(config: &ServerConfig, observers: Router, clients: Router, peers: Router) -> Self {
+    pub(super) fn new(config: &ServerConfig, observers: Routes, clients: Routes, peers: Routes) -> Self {
         let (limits, hosts) = (connection_limits(config), Hosts::of(config));
         let port = |audience, routes, connections, grace| {
-            Port::new(audience, routes, &config.limits, connections, grace).named(hosts.clone())
+            Port::new(audience, routes, connections, grace).named(hosts.clone())
         };
         Self {
             clients: port(Audience::Clients, clients, limits.clients, CLIENT_GRACE),

@@ -5,21 +5,17 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use lograft_kv::{AccessChange, Command, Effect, Outcome, Signer};
-use lograft_node::{ClientRequest, Consistency, RequestError, ResponseBody};
+use lograft_service::{Admission, Error, MethodPolicy, Remote, RequestHead, Service};
 use tracing::warn;
-
-use crate::api::{Api, ApiError};
-use crate::observe::audit::Act;
 
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Lets everybody do everything, as soon as the cluster serves. Never returns.
-pub(super) async fn disable(api: Api) -> Infallible {
+pub(super) async fn disable(service: Service) -> Infallible {
     let mut last = None;
-    while let Err(error) = try_to_disable(&api).await {
-        let error = error.message.to_string();
+    while let Err(error) = try_to_disable(&service).await {
+        let error = error.to_string();
         if last.as_ref() != Some(&error) {
             warn!(error, "--disable-rights: rights are still checked; trying again");
             last = Some(error);
@@ -29,24 +25,21 @@ pub(super) async fn disable(api: Api) -> Infallible {
     std::future::pending().await
 }
 
-async fn try_to_disable(api: &Api) -> Result<(), ApiError> {
-    let view = ClientRequest::View { consistency: Consistency::Linearizable };
-    let ResponseBody::Viewed(store) = api.handle().request(view, None).await?.body else { return Ok(()) };
-    let Some(access) = store.guard() else { return Ok(()) };
-    // As long as rights are checked, there is one.
-    let Some((operator, _)) = access.operators().next() else { return Ok(()) };
-    let disable =
-        Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
-    let is_made = |effect: Option<&Effect>| !matches!(effect, Some(Effect::Refused(_)));
-    let change = |effect: Option<&Effect>| is_made(effect).then(Act::of_disabled_rights);
-    let answer = api.audited(ClientRequest::Write(disable), None, change).await?;
-    if let ResponseBody::Applied(Outcome { effect: Effect::Refused(refusal), .. }) = answer.body {
-        // The operator was removed meanwhile: there is another one.
-        return Err(RequestError::Refused(format!("{refusal:?}")).into());
+async fn try_to_disable(service: &Service) -> Result<(), Error> {
+    let head = RequestHead {
+        policy: MethodPolicy { is_public: true, is_stream: false },
+        line: ("START", "--disable-rights"),
+        authorization: None,
+        size_bytes: 0,
+        timeout: None,
+        trace: None,
+    };
+    let context = service.admit(&Admission::new(service.limits()).connect(Remote::default()), head).await?;
+    if service.force_disable_auth(&context).await? {
+        warn!(
+            "--disable-rights: rights are not checked any more, and everybody may do everything. Make new tokens, enable \
+             rights again, and start this node without the flag"
+        );
     }
-    warn!(
-        "--disable-rights: rights are not checked any more, and everybody may do everything. Make new tokens, enable rights \
-         again, and start this node without the flag"
-    );
     Ok(())
 }

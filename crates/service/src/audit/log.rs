@@ -22,6 +22,7 @@ use std::time::Duration;
 use lograft_actor::rate_limited_log::{RateLimitedLog, RecentLines};
 use lograft_actor::tasks::spawn;
 use lograft_node::WriteBlocker;
+use lograft_os::clock::today;
 use lograft_types::Revision;
 use serde::Serialize;
 use tracing::error;
@@ -172,7 +173,11 @@ impl AuditLog {
         let omitted = std::mem::take(&mut own.omitted);
         drop(refusals);
         if omitted > 0 {
-            self.record(None, &AuditEvent { user, change: "refused", omitted, ..AuditEvent::default() }, None);
+            self.record(
+                None,
+                &AuditEvent { user, change: "refused", omitted, ..AuditEvent::default() },
+                None,
+            );
         }
     }
 
@@ -257,7 +262,7 @@ impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path);
         // Only after a failure: opening a dangling link creates its target.
-        let file = file.or_else(|error| lograft_client::file::check_symlinks(path).and(Err(error)))?;
+        let file = file.or_else(|error| lograft_types::file::check_symlinks(path).and(Err(error)))?;
         let metadata = file.metadata()?;
         Ok(Self { file, id: Self::id(&metadata), is_torn: Self::ends_torn(path, &metadata) })
     }

@@ -1,0 +1,147 @@
+//! `grpc.health.v1`: whether a node is serving.
+//!
+//! A client service is SERVING while the node knows a leader and is not stopping: only then can it serve writes and
+//! linearizable reads. The peer service is SERVING while the node's actor responds: peers need it most when there is no
+//! leader. The empty name stands for the first service of the port, so a load balancer that checks it learns about the
+//! service it fronts.
+//!
+//! Each check asks the node; nothing runs without a check. A watch looks every [`WATCH_INTERVAL`], and all of them share an
+//! answer of the node.
+
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use lograft_service::{Error, Reason, quote};
+use tokio::time::{Instant, sleep};
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_server::{Health, HealthServer};
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
+
+use lograft_actor::NodeHandle;
+use lograft_actor::shared_answer::SharedAnswer;
+
+/// How often a watch looks, and how old the answer may be that it gets.
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A service, and when it serves.
+#[derive(Clone, Copy, Debug)]
+struct ServiceHealth {
+    name: &'static str,
+    needs_leader: bool,
+}
+
+/// The health of the services of one port.
+#[derive(Clone, Debug)]
+pub(super) struct HealthService {
+    handle: NodeHandle,
+    services: &'static [ServiceHealth],
+    last: SharedAnswer<State>,
+}
+
+/// Whether the node runs and has a leader.
+#[derive(Clone, Copy, Debug)]
+enum State {
+    Led,
+    Leaderless,
+    Stopped,
+}
+
+impl HealthService {
+    /// The services of the client port.
+    pub(super) fn for_clients(handle: NodeHandle) -> Self {
+        const SERVICES: &[ServiceHealth] = &[
+            ServiceHealth { name: "", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Kv", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Lease", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Auth", needs_leader: true },
+            ServiceHealth { name: "lograft.v1.Cluster", needs_leader: false },
+        ];
+        Self { handle, services: SERVICES, last: SharedAnswer::default() }
+    }
+
+    /// The services of the peer port.
+    pub(super) fn for_peers(handle: NodeHandle) -> Self {
+        const SERVICES: &[ServiceHealth] = &[
+            ServiceHealth { name: "", needs_leader: false },
+            ServiceHealth { name: "lograft.v1.Raft", needs_leader: false },
+        ];
+        Self { handle, services: SERVICES, last: SharedAnswer::default() }
+    }
+
+    pub(super) fn into_server(self) -> HealthServer<Self> {
+        HealthServer::new(self)
+            .max_decoding_message_size(super::MAX_NAME_REQUEST_BYTES)
+            .accept_compressed(Gzip)
+    }
+
+    fn find(&self, name: &str) -> Option<ServiceHealth> {
+        self.services.iter().find(|watched| watched.name == name).copied()
+    }
+}
+
+async fn state(handle: NodeHandle) -> State {
+    match handle.status().await {
+        Ok(status) if status.leader.is_some() => State::Led,
+        Ok(_) => State::Leaderless,
+        Err(_) => State::Stopped,
+    }
+}
+
+impl ServiceHealth {
+    fn judge(self, handle: &NodeHandle, state: State) -> ServingStatus {
+        match state {
+            _ if self.needs_leader && handle.is_leaving() => ServingStatus::NotServing,
+            State::Led => ServingStatus::Serving,
+            State::Leaderless if !self.needs_leader => ServingStatus::Serving,
+            State::Leaderless | State::Stopped => ServingStatus::NotServing,
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Health for HealthService {
+    type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
+
+    async fn check(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<HealthCheckResponse>, Status> {
+        let name = request.into_inner().service;
+        let Some(watched) = self.find(&name) else {
+            return Err(crate::error::status(&Error::new(
+                Reason::NotFound,
+                format!("no service {} on this port", quote(name)),
+            )));
+        };
+        let status = watched.judge(&self.handle, state(self.handle.clone()).await);
+        Ok(Response::new(HealthCheckResponse { status: status.into() }))
+    }
+
+    async fn watch(
+        &self,
+        request: Request<HealthCheckRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let watched = self.find(&request.into_inner().service);
+        let (handle, last) = (self.handle.clone(), self.last.clone());
+        let start = (handle, last, None);
+        let changes = stream::unfold(start, move |(handle, last, told)| async move {
+            loop {
+                let now = match watched {
+                    Some(watched) => {
+                        let since = Instant::now() - WATCH_INTERVAL;
+                        watched.judge(&handle, last.since(since, state(handle.clone())).await)
+                    }
+                    None => ServingStatus::ServiceUnknown,
+                };
+                if told != Some(now) {
+                    let response = HealthCheckResponse { status: now.into() };
+                    return Some((Ok(response), (handle, last, Some(now))));
+                }
+                sleep(WATCH_INTERVAL).await;
+            }
+        });
+        Ok(Response::new(changes.boxed()))
+    }
+}

@@ -1,0 +1,310 @@
+//! HTTP/JSON on the client port, for curl and everything else without gRPC.
+//!
+//! | Request | Response |
+//! |---|---|
+//! | `GET /v1/kv/{key}` | the value byte for byte; its history in headers; a JSON document with `Accept: application/json` |
+//! | `PUT /v1/kv/{key}` | stores the body; a JSON document |
+//! | `DELETE /v1/kv/{key}` | a JSON document |
+//! | `GET /v1/kv` | keys in order; a JSON document |
+//! | `DELETE /v1/kv` | removes all keys of a range: `prefix`, `start` and `end`; a JSON document |
+//! | `POST /v1/txn` | carries out several operations at once: the fields of the gRPC message; a JSON document |
+//! | `GET /v1/leases`, `POST /v1/leases` | the leases; grants one with `ttl_ms` and, if wanted, an `id` and a `name`; JSON documents |
+//! | `GET /v1/leases/{id}` | how much time is left of a lease; with `keys`, the attached keys, after `start_after`; a JSON document |
+//! | `POST /v1/leases/{id}`, `DELETE /v1/leases/{id}` | keeps a lease alive; ends it; JSON documents |
+//! | `GET /v1/watch` | what changes in a `key`, or in a range: `prefix`, `start` and `end`; Server-Sent Events |
+//! | `GET /v1/status`, `/version` | JSON documents |
+//! | `GET /v1/cluster` | the status of every member, as far as they answer this node, and what is wrong; a JSON document |
+//! | `GET /v1/auth`, `POST /v1/auth` | who may do what; changes it: `{"set_user":{"name":"ann","roles":["app"]}}`; JSON documents |
+//! | `GET /metrics` | for Prometheus |
+//! | `GET /ui/` | a page for people |
+//! | `POST /v1/leader` | makes another member lead: that of the parameter `to`, or the best; a JSON document |
+//! | `GET /v1/members` | the members; a JSON document |
+//! | `POST /v1/members` | changes the members: `{"changes":[{"add":{"name":"n4","peer_urls":["http://…"]}}]}`, or `promote`, `remove`, `update`; a JSON document |
+//! | `POST /v1/snapshot` | makes this node write a database file; a JSON document |
+//! | `GET /v1/backup` | a database file, streamed; its name in `Content-Disposition` |
+//! | `GET /livez`, `/readyz`, `/health` | 200 or 503 |
+//!
+//! Parameters: `serializable` of GET; the conditions and `prev_kv` of PUT and DELETE, and the leases of PUT; the fields of
+//! `ListRequest` for the list; those of `WatchRequest` for a watch, with `from` for `from_revision`; `serializable` of the
+//! members; `verbose` of `/readyz`. They mean the same as the gRPC fields of the same name. An unknown parameter is an
+//! error.
+//!
+//! A node refuses a request whose header `lograft-cluster-id` names another cluster.
+//!
+//! A write with the header `Idempotency-Key` can be sent again: it is the `request_id` of gRPC.
+//!
+//! Keys and values are any bytes. A value that is text has the content type `text/plain`, any other
+//! `application/octet-stream`. In documents, what is not text is base64, under `key64` and `value64`.
+//!
+//! The `ETag` of a key is its mod_revision in quotes. `If-Match` and `If-None-Match` work as conditions (see
+//! `condition`); a write with an unsupported condition is an error. A GET of a value that the client already has
+//! gets 304. HEAD responds with the headers of GET.
+//!
+//! 64-bit numbers are plain numbers. Ids are decimal numbers as text, because JavaScript would round them and clients
+//! only compare them; the state's hash is hexadecimal text. An error is `{"code":"NOT_FOUND","reason":"KEY_NOT_FOUND","message":"…"}`
+//! with gRPC's name of the code and a stable reason, under the matching HTTP status: 400 bad request, 404 no such key or path, 405, 408
+//! body too slow, 412 the condition does not hold, 413 value too large, 429 too many requests waiting, 503 no leader or
+//! outcome unknown, 507 disk full. The header `lograft-outcome` gives the outcome of a write, like the gRPC metadata of
+//! the same name.
+//!
+//! The key is everything after `/v1/kv/`, percent-decoded once: slashes, dots and empty segments are part of
+//! it, and a plus is a plus. In parameters a plus is a space, as in forms.
+//!
+//! Caveats: curl itself removes `..` unless it is written `%2e%2e` or `--path-as-is` is given. A path has at
+//! most 64 KiB, so a larger `--max-key-bytes` helps only gRPC.
+
+mod body;
+mod cluster;
+mod condition;
+#[cfg(any(test, fuzzing))]
+pub mod fuzzing;
+mod keys;
+mod leases;
+mod probes;
+mod query;
+mod respond;
+mod txn;
+mod ui;
+mod watch;
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::{
+    ALLOW, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, HOST, IF_MATCH, IF_NONE_MATCH,
+    IF_UNMODIFIED_SINCE, ORIGIN, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
+};
+use axum::http::request::Parts;
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use axum::routing::any;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use lograft_service::{Error, Reason, quote};
+use tonic::codegen::Service as _;
+
+use crate::call::Audience::{self, Observers, Probes, Public, Users};
+use crate::call::{Admit, Call};
+use crate::{Served, Session, grpc};
+use body::BodyLimit::{self, Document, Empty, Request as WholeRequest, Value};
+
+pub use respond::error_response;
+
+/// The value of `method` in the metrics of all HTTP requests.
+pub(crate) const METRIC_LABEL: &str = "http";
+
+/// The paths of what the cluster holds. Pages of other sites may not even read them: a backup, for one, is real work.
+const DATA: &str = "/v1/";
+
+type HandlerResult = Result<Response<Body>, Error>;
+
+/// One row of the route table.
+struct Route {
+    path: &'static str,
+    method: Method,
+    kind: Kind,
+    audience: Audience,
+    body: BodyLimit,
+    handler: fn(Call, Parts, Bytes) -> BoxFuture<'static, HandlerResult>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// One response. A GET also serves HEAD.
+    Plain,
+    /// A write that takes `Idempotency-Key`.
+    Idempotent,
+    /// A write that takes `Idempotency-Key` and conditional headers.
+    Conditional,
+    /// A response that is produced over time. HEAD would start it for nothing.
+    Stream,
+}
+
+macro_rules! routes {
+    ($($method:ident $path:literal: $kind:ident, $audience:expr, $body:expr => $handler:path;)*) => {
+        [$(Route {
+            path: $path,
+            method: Method::$method,
+            kind: Kind::$kind,
+            audience: $audience,
+            body: $body,
+            handler: |call, parts, body| $handler(call, parts, body).boxed(),
+        },)*]
+    };
+}
+
+/// Every route. Rows with the same path are adjacent. The router matches the raw path, so `a%2Fb`, `a/b` and `a//b` stay apart.
+static ROUTES: &[Route] = &routes! {
+    GET "/v1/kv/{*key}": Plain, Users, Empty => keys::get;
+    PUT "/v1/kv/{*key}": Conditional, Users, Value => keys::put;
+    DELETE "/v1/kv/{*key}": Conditional, Users, Empty => keys::delete;
+    // The empty key, which is invalid.
+    GET "/v1/kv/": Plain, Users, Empty => keys::get;
+    PUT "/v1/kv/": Conditional, Users, Value => keys::put;
+    DELETE "/v1/kv/": Conditional, Users, Empty => keys::delete;
+    GET "/v1/kv": Plain, Users, Empty => keys::list;
+    DELETE "/v1/kv": Idempotent, Users, Empty => txn::delete_range;
+    POST "/v1/txn": Idempotent, Users, WholeRequest => txn::txn;
+    GET "/v1/watch": Stream, Users, Empty => watch::get;
+    GET "/v1/leases": Plain, Users, Empty => leases::list;
+    POST "/v1/leases": Plain, Users, Empty => leases::grant;
+    GET "/v1/leases/{*id}": Plain, Users, Empty => leases::time_to_live;
+    POST "/v1/leases/{*id}": Plain, Users, Empty => leases::keep_alive;
+    DELETE "/v1/leases/{*id}": Plain, Users, Empty => leases::revoke;
+    GET "/v1/auth": Plain, Users, Empty => cluster::show_auth;
+    POST "/v1/auth": Plain, Users, Document => cluster::change_auth;
+    GET "/v1/members": Plain, Users, Empty => cluster::members;
+    POST "/v1/members": Plain, Users, Document => cluster::change_members;
+    POST "/v1/leader": Plain, Users, Empty => cluster::transfer_leadership;
+    POST "/v1/snapshot": Plain, Users, Empty => cluster::snapshot;
+    GET "/v1/backup": Stream, Users, Empty => cluster::backup;
+    GET "/v1/cluster": Plain, Users, Empty => probes::cluster;
+    GET "/v1/status": Plain, Observers, Empty => probes::status;
+    GET "/metrics": Plain, Observers, Empty => probes::metrics;
+    GET "/version": Plain, Probes, Empty => probes::version;
+    GET "/livez": Plain, Probes, Empty => probes::livez;
+    GET "/readyz": Plain, Probes, Empty => probes::readyz;
+    GET "/health": Plain, Probes, Empty => probes::health;
+    GET "/ui": Plain, Public, Empty => ui::get;
+    GET "/ui/": Plain, Public, Empty => ui::get;
+    GET "/ui/{*file}": Plain, Public, Empty => ui::get;
+};
+
+impl Route {
+    fn methods(&self) -> impl Iterator<Item = Method> {
+        let head = (self.method == Method::GET && self.kind != Kind::Stream).then_some(Method::HEAD);
+        [self.method.clone()].into_iter().chain(head)
+    }
+}
+
+pub(crate) fn router() -> Router {
+    let paths = ROUTES.chunk_by(|one, next| one.path == next.path);
+    let router = paths.fold(Router::new(), |router, routes| {
+        router.route(routes[0].path, any(move |request| dispatch(routes, request)))
+    });
+    router.fallback(|request| dispatch(&[], request)).with_state(())
+}
+
+pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'static, Served> {
+    let mut router = session.front_end.http.clone();
+    request.extensions_mut().insert(session);
+    Box::pin(router.call(request).map(|Ok(mut response)| {
+        let reservation = response.extensions_mut().remove();
+        Served { response, reservation }
+    }))
+}
+
+/// Serves a request for the path of `routes`, which is empty for an unknown one.
+async fn dispatch(routes: &'static [Route], mut request: Request<Body>) -> Response<Body> {
+    let session: Session = request.extensions_mut().remove().expect("`serve` has added it");
+    let routes = if routes.iter().all(|route| session.serves(route.audience)) { routes } else { &[] };
+    let route = routes.iter().find(|route| route.methods().any(|method| method == request.method()));
+    let (is_head, is_data) = (request.method() == Method::HEAD, request.uri().path().starts_with(DATA));
+    let is_observer = session.is_observer;
+    let admit = Admit {
+        label: METRIC_LABEL,
+        audience: route.map_or(Public, |route| route.audience),
+        is_stream: route.is_some_and(|route| route.kind == Kind::Stream),
+        extra_bytes: 0,
+    };
+    let handler = |mut call: Call, parts: Parts, body| async move {
+        if (is_data || !parts.method.is_safe())
+            && !routes.is_empty()
+            && is_foreign(&parts.headers, &parts.uri)
+        {
+            return Err(foreign_origin());
+        }
+        let Some(route) = route else { return Ok(no_route(routes, &parts, is_observer)) };
+        check_headers(route, &parts.headers)?;
+        match body::read(&mut call, route.body, &parts, body).await {
+            Ok(body) => (route.handler)(call, parts, body).await,
+            Err(error) => Ok(body::error_response(&error)),
+        }
+    };
+    let Served { mut response, reservation } =
+        session.exchange(admit, None, request, error_response, handler).await;
+    if let Some(reservation) = reservation {
+        response.extensions_mut().insert(reservation);
+    }
+    if is_data {
+        // A browser must neither cache a value, nor take it for a page or a script, nor hand it to another site.
+        let headers = response.headers_mut();
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+    }
+    if is_head { respond::without_body(response) } else { response }
+}
+
+/// Rejects a write with a header or a body that would change its meaning if it were not ignored.
+fn check_headers(route: &Route, headers: &HeaderMap) -> Result<(), Error> {
+    if route.method.is_safe() {
+        return Ok(());
+    }
+    let is_conditional = route.kind == Kind::Conditional;
+    for (name, is_supported) in [
+        (&IF_MATCH, is_conditional),
+        (&IF_NONE_MATCH, is_conditional),
+        (&IF_UNMODIFIED_SINCE, is_conditional),
+        (&CONTENT_RANGE, false),
+        (&CONTENT_ENCODING, headers.get(CONTENT_ENCODING).is_none_or(|encoding| encoding == "identity")),
+        (&HeaderName::from_static("idempotency-key"), is_conditional || route.kind == Kind::Idempotent),
+    ] {
+        if headers.contains_key(name) && !is_supported {
+            return Err(Error::invalid(format!(
+                "the header {name} has no meaning for this request: leave it out"
+            )));
+        }
+    }
+    let has_body = headers.contains_key(TRANSFER_ENCODING)
+        || headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
+    if has_body && route.body == Empty {
+        return Err(Error::invalid(
+            "this request has no body: give parameters, such as ?to=n2 or ?ttl_ms=10000",
+        ));
+    }
+    Ok(())
+}
+
+fn no_route(routes: &[Route], parts: &Parts, is_observer: bool) -> Response<Body> {
+    let path = parts.uri.path();
+    if !routes.is_empty() {
+        let allowed = routes.iter().flat_map(Route::methods).map(|method| method.to_string());
+        let allowed = allowed.collect::<Vec<_>>().join(", ");
+        let message =
+            format!("{} is not allowed here, only {allowed}", quote(parts.method.as_str()).trim_matches('"'));
+        let mut response = error_response(&Error::rejected(Reason::UnknownMethod, message));
+        *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+        response.headers_mut().insert(ALLOW, HeaderValue::try_from(allowed).expect("method names are ASCII"));
+        return response;
+    }
+    if grpc::is_method(path) && !is_observer {
+        let message = "this is a method of gRPC: send application/grpc; the paths for HTTP begin with /v1/\n";
+        return respond::text(StatusCode::UNSUPPORTED_MEDIA_TYPE, message.to_owned());
+    }
+    let message = if is_observer {
+        let served = ROUTES.iter().filter(|route| matches!(route.audience, Observers | Probes));
+        let paths: Vec<_> = served.map(|route| route.path).collect();
+        format!("only {} are served on this port: it is for observers", paths.join(", "))
+    } else {
+        format!("no such path: {}", quote(path))
+    };
+    error_response(&Error::new(Reason::NotFound, message))
+}
+
+/// Whether a page of another site makes a browser send this. Such a page could not read the response, but it must not change
+/// anything either.
+pub fn is_foreign(headers: &HeaderMap, uri: &Uri) -> bool {
+    let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
+    if let Some(site) = text(const { HeaderName::from_static("sec-fetch-site") }) {
+        return site != "same-origin" && site != "none";
+    }
+    // Browsers omit that header for a site without TLS.
+    let host = uri.authority().map(Authority::as_str).or_else(|| text(HOST));
+    text(ORIGIN).is_some_and(|origin| origin.split_once("://").map(|(_, site)| site) != host)
+}
+
+/// The error for a request that [`is_foreign`].
+pub fn foreign_origin() -> Error {
+    Error::rejected(Reason::ForbiddenOrigin, "a page of another site may not read or change anything here")
+}

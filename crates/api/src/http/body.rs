@@ -1,0 +1,124 @@
+//! The body of a PUT or a POST.
+
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::http::header::{CONTENT_LENGTH, EXPECT};
+use axum::http::request::Parts;
+use axum::http::{Response, StatusCode, Version};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use lograft_node::Limits;
+use lograft_service::{Error, Reason, validate};
+use serde::de::DeserializeOwned;
+
+use super::respond;
+use crate::call::Call;
+use crate::decode_guard;
+use crate::error::shorten;
+
+/// Over HTTP/1.1, a rejected body is read and dropped up to this size, so that the client gets a response instead of a broken
+/// connection.
+const DRAIN_BYTES: usize = 16 << 20;
+
+/// 256 KiB: a role with many permissions, or the most membership changes with the longest names and the most URLs.
+const MAX_DOCUMENT_BYTES: usize = 256 << 10;
+
+/// How large the body of a route may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum BodyLimit {
+    /// The body is not read.
+    Empty,
+    /// `--max-value-bytes`.
+    Value,
+    /// `--max-request-bytes`.
+    Request,
+    /// See [`MAX_DOCUMENT_BYTES`].
+    Document,
+}
+
+impl BodyLimit {
+    fn check(self, bytes: usize, limits: &Limits) -> Result<(), Error> {
+        let limit = match self {
+            Self::Empty => 0,
+            Self::Value => return validate::value(bytes, limits),
+            Self::Request => limits.max_request_bytes,
+            Self::Document => MAX_DOCUMENT_BYTES,
+        };
+        let message = || format!("the body is {bytes} bytes, the limit is {limit}");
+        if bytes > limit { Err(Error::rejected(Reason::RequestTooLarge, message())) } else { Ok(()) }
+    }
+}
+
+pub(super) async fn read(
+    call: &mut Call,
+    limit: BodyLimit,
+    parts: &Parts,
+    body: Body,
+) -> Result<Bytes, Error> {
+    if limit == BodyLimit::Empty {
+        return Ok(Bytes::new());
+    }
+    let (limits, mut body) = (*call.limits(), body.into_data_stream());
+    let declared = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    let error = match limit.check(declared.unwrap_or(0), &limits) {
+        // The client has not sent the body yet, or it is too long to drain.
+        Err(error) if parts.headers.contains_key(EXPECT) || declared > Some(DRAIN_BYTES) => {
+            return Err(error);
+        }
+        Err(error) => error,
+        Ok(()) => match call.read_body(&mut body, |received| limit.check(received.len(), &limits)).await {
+            Ok(body) => return Ok(body),
+            Err(error) => error,
+        },
+    };
+    if parts.version < Version::HTTP_2 && error.reason != Reason::RequestTimeout {
+        let _ = tokio::time::timeout(Duration::from_millis(limits.request_timeout_ms), drain(body)).await;
+    }
+    Err(error)
+}
+
+async fn drain(mut body: BodyDataStream) {
+    let mut bytes = 0;
+    while bytes <= DRAIN_BYTES
+        && let Some(Ok(frame)) = body.next().await
+    {
+        bytes += frame.len();
+    }
+}
+
+/// The response to an error of [`read`].
+pub(super) fn error_response(error: &Error) -> Response<Body> {
+    let mut response = respond::error_response(error);
+    if matches!(error.reason, Reason::ValueTooLarge | Reason::RequestTooLarge) {
+        *response.status_mut() = StatusCode::PAYLOAD_TOO_LARGE;
+    }
+    response
+}
+
+/// Decodes a JSON body with `parse`, on another thread if it is long.
+pub(super) async fn decode<T: Send + 'static>(
+    call: &Call,
+    body: Bytes,
+    parse: impl FnOnce(&str) -> Result<T, String> + Send + 'static,
+) -> Result<T, Error> {
+    call.offload(body.len(), move || {
+        decode_guard::check_json(&body)?;
+        let text = str::from_utf8(&body).map_err(|error| super::query::not_utf8("the body", &error))?;
+        parse(text).map_err(Error::invalid)
+    })
+    .await
+}
+
+/// Decodes a JSON body. The error says `what` it should have been, and shows `example`.
+pub(super) async fn document<T: DeserializeOwned + Send + 'static>(
+    call: &Call,
+    body: Bytes,
+    what: &'static str,
+    example: &'static str,
+) -> Result<T, Error> {
+    let explain = move |error: serde_json::Error| {
+        format!("the body is not {what} ({}): write, for example, {example}", shorten(&error.to_string()))
+    };
+    decode(call, body, move |text| serde_json::from_str(text).map_err(explain)).await
+}

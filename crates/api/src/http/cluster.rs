@@ -1,0 +1,61 @@
+//! Auth, membership, leadership, snapshots and backups.
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_DISPOSITION, CONTENT_LENGTH};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, StatusCode};
+use bytes::Bytes;
+use lograft_proto::v1;
+use lograft_service::BackupOptions;
+
+use super::query::Query;
+use super::{HandlerResult, body, respond};
+use crate::call::Call;
+
+pub(super) async fn show_auth(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    Ok(respond::long(&call, call.clone().show_auth().await?).await)
+}
+
+pub(super) async fn change_auth(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    let example = r#"{"set_user":{"name":"ann","roles":["app"]}}"#;
+    let change = body::document(&call, body, "a change", example).await?;
+    Ok(respond::json(StatusCode::OK, &call.change_auth(change).await?))
+}
+
+pub(super) async fn members(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let serializable = Query::parse(parts.uri.query(), &["serializable"])?.flag("serializable")?;
+    Ok(respond::json(StatusCode::OK, &call.member_list(v1::MemberListRequest { serializable }).await?))
+}
+
+pub(super) async fn change_members(call: Call, parts: Parts, body: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    let example = r#"{"changes":[{"remove":{"member":"n4"}}]}"#;
+    let changes = body::document(&call, body, "a list of changes", example).await?;
+    Ok(respond::json(StatusCode::OK, &call.member_change(changes).await?))
+}
+
+pub(super) async fn transfer_leadership(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let to = Query::parse(parts.uri.query(), &["to"])?.text("to").unwrap_or_default().into_owned();
+    Ok(respond::json(StatusCode::OK, &call.transfer_leadership(v1::TransferLeadershipRequest { to }).await?))
+}
+
+/// Responds once the file is durable, however long that takes.
+pub(super) async fn snapshot(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    Ok(respond::json(StatusCode::OK, &call.snapshot().await?))
+}
+
+/// If a backup fails halfway, the connection breaks, and the body is shorter than its `Content-Length`.
+pub(super) async fn backup(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let serializable = Query::parse(parts.uri.query(), &["serializable"])?.flag("serializable")?;
+    let backup = call.service().backup(&call.context, BackupOptions { serializable, stamped: true }).await?;
+    let (cluster, index) = (backup.header.cluster.get(), backup.index.get());
+    let disposition = format!("attachment; filename=\"lograft-{cluster:016x}-{index:016x}.db\"");
+    let mut response = respond::stream("application/x-ndjson", Body::from_stream(backup.chunks));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_LENGTH, HeaderValue::from(backup.size_bytes));
+    headers.insert(CONTENT_DISPOSITION, HeaderValue::try_from(disposition).expect("it is ASCII"));
+    Ok(response)
+}

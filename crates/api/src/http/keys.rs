@@ -1,0 +1,238 @@
+//! `/v1/kv`: keys in the path, values as bodies.
+
+use super::HandlerResult;
+use crate::call::Call;
+use axum::http::header::{ACCEPT, ETAG, VARY};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri};
+use bytes::Bytes;
+use lograft_service::{Error, Reason, validate};
+
+use super::condition::{self, ReadCondition, Verdict, WriteCondition};
+use super::query::{Query, decode, invalid_value};
+use super::respond;
+use lograft_proto::json::id_text;
+use lograft_proto::v1;
+use lograft_proto::v1::list_request::Sort;
+
+/// The part of a path before the key.
+const PREFIX: &str = "/v1/kv/";
+
+fn key_and_query(uri: &Uri, known: &[&str]) -> Result<(Bytes, Query), Error> {
+    let key = decode("key", uri.path().strip_prefix(PREFIX).unwrap_or_default())?;
+    Ok((key, Query::parse(uri.query(), known)?))
+}
+
+/// The id of a request that may come again. The quotes of a structured header are no part of it.
+pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
+    let mut ids = headers.get_all("idempotency-key").iter();
+    let Some(id) = ids.next() else { return Ok(String::new()) };
+    let invalid = |why: &str| Error::invalid(format!("Idempotency-Key {why}"));
+    if ids.next().is_some() {
+        return Err(invalid("is given twice"));
+    }
+    let id = id.to_str().map_err(|_| invalid("is not ASCII"))?.trim();
+    let id = id.strip_prefix('"').and_then(|id| id.strip_suffix('"')).unwrap_or(id);
+    if id.is_empty() { Err(invalid("is empty")) } else { Ok(id.to_owned()) }
+}
+
+/// Reads one key: its plain value, or a document.
+pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let (key_bytes, query) = key_and_query(&parts.uri, &["serializable"])?;
+    let condition = ReadCondition::of(&parts.headers);
+    let get = v1::GetRequest { serializable: query.flag("serializable")?, key_bytes, ..Default::default() };
+    let found = call.clone().get(get).await?;
+    let header = found.header.unwrap_or_default();
+    let Some(kv) = &found.kv else {
+        let mut response = respond::error_response(&Error::new(Reason::KeyNotFound, "there is no such key"));
+        put_header(response.headers_mut(), &header);
+        return Ok(response);
+    };
+    let mut response = match condition.verdict(kv.mod_revision) {
+        Verdict::Respond if wants_document(&parts.headers) => respond::long(&call, found.clone()).await,
+        Verdict::Respond => respond::value(kv),
+        Verdict::NotModified => respond::empty(StatusCode::NOT_MODIFIED),
+        Verdict::Failed(error) => respond::error_response(&error),
+    };
+    let headers = response.headers_mut();
+    put_header(headers, &header);
+    for (name, number) in [
+        ("lograft-create-revision", kv.create_revision),
+        ("lograft-mod-revision", kv.mod_revision),
+        ("lograft-version", kv.version),
+    ] {
+        headers.insert(HeaderName::from_static(name), HeaderValue::from(number));
+    }
+    headers.insert(ETAG, condition::etag(kv.mod_revision));
+    headers.insert(VARY, HeaderValue::from_static("accept"));
+    Ok(response)
+}
+
+/// Stores the body.
+pub(super) async fn put(call: Call, parts: Parts, value_bytes: Bytes) -> HandlerResult {
+    let (key_bytes, query) = key_and_query(&parts.uri, &PUT_PARAMETERS)?;
+    let condition = WriteCondition::of(&parts.headers, query.number("if_mod_revision")?)?;
+    let set = v1::SetRequest {
+        key_bytes,
+        value_bytes,
+        if_mod_revision: condition.if_mod_revision(),
+        prev_kv: query.flag("prev_kv")?,
+        lease: query.number("lease")?.unwrap_or_default(),
+        if_lease: query.number("if_lease")?,
+        keep_lease: query.flag("keep_lease")?,
+        keep_value: query.flag("keep_value")?,
+        request_id: request_id(&parts.headers)?,
+        issued_revision: query.number("issued_revision")?.unwrap_or_default(),
+        ..Default::default()
+    };
+    let stored = match condition {
+        WriteCondition::Exists => set_existing(call, set).await,
+        WriteCondition::None
+        | WriteCondition::Parameter(_)
+        | WriteCondition::Absent
+        | WriteCondition::Is(_) => call.set(set).await,
+    };
+    let stored = match stored {
+        Ok(stored) => stored,
+        Err(error) => return Ok(condition.refusal(error)),
+    };
+    let revision = stored.header.unwrap_or_default().revision;
+    let mut response = respond::json(StatusCode::OK, &stored);
+    response.headers_mut().insert(ETAG, condition::etag(revision));
+    Ok(response)
+}
+
+/// Stores a value if the key exists. A Set has no such condition, but a transaction has.
+async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResponse, Error> {
+    use v1::compare::{Operand, Result as Relation};
+    use v1::op_result::Result as OpResult;
+    let exists = v1::Compare {
+        key_bytes: set.key_bytes.clone(),
+        result: Relation::Greater.into(),
+        operand: Some(Operand::Version(0)),
+        ..Default::default()
+    };
+    let txn = v1::TxnRequest {
+        request_id: std::mem::take(&mut set.request_id),
+        issued_revision: std::mem::take(&mut set.issued_revision),
+        if_lease: set.if_lease.take(),
+        compare: vec![exists],
+        success: vec![v1::Op { op: Some(v1::op::Op::Set(set)) }],
+        failure: Vec::new(),
+    };
+    let mut done = call.txn(txn).await?;
+    match done.results.pop().and_then(|result| result.result) {
+        Some(OpResult::Set(stored)) => Ok(v1::SetResponse { header: done.header, ..stored }),
+        _ => Err(condition::missing()),
+    }
+}
+
+/// Removes a key. A missing key is no error: the document says that nothing was deleted.
+pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let known = ["if_mod_revision", "prev_kv", "if_lease", "issued_revision"];
+    let (key_bytes, query) = key_and_query(&parts.uri, &known)?;
+    let condition = WriteCondition::of(&parts.headers, query.number("if_mod_revision")?)?;
+    let delete = v1::DeleteRequest {
+        key_bytes,
+        if_mod_revision: condition.if_mod_revision(),
+        prev_kv: query.flag("prev_kv")?,
+        if_lease: query.number("if_lease")?,
+        request_id: request_id(&parts.headers)?,
+        issued_revision: query.number("issued_revision")?.unwrap_or_default(),
+        ..Default::default()
+    };
+    let deleted = match call.delete(delete).await {
+        // Deleting a key that does not exist changes nothing, so the condition can be judged afterwards.
+        Ok(deleted) if deleted.deleted == 0 && matches!(condition, WriteCondition::Exists) => {
+            Err(condition::missing())
+        }
+        deleted => deleted,
+    };
+    match deleted {
+        Ok(deleted) => Ok(respond::json(StatusCode::OK, &deleted)),
+        Err(error) => Ok(condition.refusal(error)),
+    }
+}
+
+/// The parameters of a PUT: the fields of `SetRequest`.
+const PUT_PARAMETERS: [&str; 7] =
+    ["if_mod_revision", "prev_kv", "lease", "if_lease", "keep_lease", "keep_value", "issued_revision"];
+
+/// The parameters of a list: the fields of `ListRequest`.
+const LIST_PARAMETERS: [&str; 14] = [
+    "prefix",
+    "start",
+    "end",
+    "start_after",
+    "sort",
+    "reverse",
+    "limit",
+    "keys_only",
+    "count_only",
+    "serializable",
+    "min_mod_revision",
+    "max_mod_revision",
+    "min_create_revision",
+    "max_create_revision",
+];
+
+/// What a list is sorted by.
+fn sort(query: &Query) -> Result<Sort, Error> {
+    Ok(match query.text("sort").as_deref() {
+        None | Some("key") => Sort::Key,
+        Some("version") => Sort::Version,
+        Some("create_revision") => Sort::CreateRevision,
+        Some("mod_revision") => Sort::ModRevision,
+        Some(value) => {
+            let wanted = "key, version, create_revision or mod_revision";
+            return Err(invalid_value("sort", value, wanted));
+        }
+    })
+}
+
+/// Lists keys in order, or counts them.
+pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &LIST_PARAMETERS)?;
+    let limit = validate::list_limit(query.number("limit")?.unwrap_or(0), call.limits())?;
+    let keys_only = query.flag("keys_only")?;
+    let revision = |name| query.number(name).map(Option::unwrap_or_default);
+    let list = v1::ListRequest {
+        prefix_bytes: query.bytes("prefix"),
+        start_after_bytes: query.bytes("start_after"),
+        start_bytes: query.key("start")?,
+        end_bytes: query.key("end")?,
+        limit,
+        keys_only,
+        count_only: query.flag("count_only")?,
+        serializable: query.flag("serializable")?,
+        reverse: query.flag("reverse")?,
+        sort: sort(&query)?.into(),
+        min_mod_revision: revision("min_mod_revision")?,
+        max_mod_revision: revision("max_mod_revision")?,
+        min_create_revision: revision("min_create_revision")?,
+        max_create_revision: revision("max_create_revision")?,
+        ..Default::default()
+    };
+    let answer = call.clone().list(list).await?;
+    Ok(if keys_only { respond::keys_only(&call, answer).await } else { respond::long(&call, answer).await })
+}
+
+fn put_header(headers: &mut HeaderMap, header: &v1::Header) {
+    let id = |id: u64| HeaderValue::from_str(&id_text(id)).expect("digits fit into a header");
+    headers.insert("lograft-cluster-id", id(header.cluster_id));
+    headers.insert("lograft-node-id", id(header.node_id));
+    headers.insert("lograft-term", HeaderValue::from(header.term));
+    headers.insert("lograft-revision", HeaderValue::from(header.revision));
+}
+
+/// The default is the plain value: `*/*` is what curl sends.
+fn wants_document(headers: &HeaderMap) -> bool {
+    headers
+        .get_all(ACCEPT)
+        .iter()
+        .filter_map(|accept| accept.to_str().ok())
+        .flat_map(|accept| accept.split(','))
+        .any(|range| {
+            range.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case("application/json")
+        })
+}

@@ -1,0 +1,70 @@
+//! `/v1/leases`: leases, each under its id.
+
+use super::HandlerResult;
+use crate::call::Call;
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use lograft_service::{Error, Reason, quote};
+
+use super::query::Query;
+use super::respond;
+use lograft_proto::v1;
+
+/// The part of a path before the id.
+const PREFIX: &str = "/v1/leases/";
+
+fn id(parts: &Parts) -> Result<u64, Error> {
+    let text = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();
+    let digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    text.parse().ok().filter(|_| digits).ok_or_else(|| {
+        Error::invalid(format!("{} is no id of a lease: it is a number, as in `GET /v1/leases`", quote(text)))
+    })
+}
+
+/// Grants a lease.
+pub(super) async fn grant(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &["ttl_ms", "id", "name"])?;
+    let number = |name| query.number(name).map(Option::unwrap_or_default);
+    let name = query.text("name").unwrap_or_default().into_owned();
+    let grant = v1::GrantRequest { ttl_ms: number("ttl_ms")?, id: number("id")?, name };
+    Ok(respond::json(StatusCode::OK, &call.grant(grant).await?))
+}
+
+/// Gives a lease its whole time again.
+pub(super) async fn keep_alive(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    let kept = call.keep_alive(v1::KeepAliveRequest { id: id(&parts)? }).await?;
+    if kept.ttl_ms == 0 {
+        return Err(Error::new(
+            Reason::LeaseExpired,
+            format!("there is no lease {}: it has ended, or never was", kept.id),
+        ));
+    }
+    Ok(respond::json(StatusCode::OK, &kept))
+}
+
+/// Ends a lease.
+pub(super) async fn revoke(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    Query::parse(parts.uri.query(), &[])?;
+    let revoked = call.revoke(v1::RevokeRequest { id: id(&parts)? }).await?;
+    Ok(respond::json(StatusCode::OK, &revoked))
+}
+
+/// Tells how much time is left of a lease.
+pub(super) async fn time_to_live(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &["keys", "start_after"])?;
+    let (keys, start_after) = (query.flag("keys")?, query.bytes("start_after"));
+    let time =
+        call.clone().time_to_live(v1::TimeToLiveRequest { id: id(&parts)?, keys, start_after }).await?;
+    Ok(respond::long(&call, time).await)
+}
+
+/// Lists the leases.
+pub(super) async fn list(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &["start_after", "limit"])?;
+    let limit = u32::try_from(query.number("limit")?.unwrap_or_default()).unwrap_or(u32::MAX);
+    let start_after = query.number("start_after")?.unwrap_or_default();
+    let list = call.clone().leases(v1::LeaseListRequest { start_after, limit }).await?;
+    Ok(respond::long(&call, list).await)
+}

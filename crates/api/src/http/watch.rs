@@ -1,0 +1,91 @@
+//! Changes as Server-Sent Events (the `text/event-stream` of the HTML standard), which every browser understands.
+//!
+//! The id of an event is the watch's position. A client that loses its connection sends it back as `Last-Event-ID`, to any
+//! node, and goes on where it was. An `EventSource` does that by itself.
+
+use super::HandlerResult;
+use crate::call::Call;
+use crate::v1::watch_response;
+use lograft_service::{Error, quote};
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::http::header::CACHE_CONTROL;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue};
+use bytes::Bytes;
+use tokio_stream::StreamExt;
+
+use super::query::Query;
+use super::respond;
+use lograft_kv::Position;
+use lograft_proto::v1;
+
+const PARAMETERS: [&str; 10] =
+    ["key", "prefix", "start", "end", "from", "initial", "prev_kv", "no_set", "no_delete", "no_net"];
+
+/// The type of the response.
+pub(super) const EVENT_STREAM: &str = "text/event-stream";
+
+/// Begins a watch.
+pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
+    let query = Query::parse(parts.uri.query(), &PARAMETERS)?;
+    let watch = v1::WatchRequest {
+        key_bytes: query.key("key")?,
+        prefix_bytes: query.bytes("prefix"),
+        start_bytes: query.key("start")?,
+        end_bytes: query.key("end")?,
+        from_revision: query.number("from")?.unwrap_or(0),
+        initial: query.flag("initial")?,
+        position: last_event_id(&parts.headers)?,
+        prev_kv: query.flag("prev_kv")?,
+        no_set: query.flag("no_set")?,
+        no_delete: query.flag("no_delete")?,
+        no_net: query.flag("no_net")?,
+        // It also shows a client, and everything in between, that the connection lives.
+        progress: true,
+        ..Default::default()
+    };
+    let prev_kv = watch.prev_kv;
+    let events = call.watch_batches(watch).await?.then(move |batch| {
+        let (call, bytes) = (call.clone(), batch.as_ref().map_or(0, |batch| batch.size_bytes));
+        let encode = move || event(batch.map(|batch| watch_response(&batch, prev_kv)));
+        async move { Ok::<_, Infallible>(call.offload(bytes, encode).await) }
+    });
+    let mut response = respond::stream(EVENT_STREAM, Body::from_stream(events));
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+/// The position of a client that goes on; empty if it begins.
+fn last_event_id(headers: &HeaderMap) -> Result<String, Error> {
+    let Some(id) = headers.get("last-event-id") else { return Ok(String::new()) };
+    let position = id.to_str().ok().filter(|id| Position::parse(id).is_some());
+    position.map(str::to_owned).ok_or_else(|| {
+        Error::invalid(format!("Last-Event-ID is {}, but must be the id of an earlier event", quote(id)))
+    })
+}
+
+/// An event without data only sets the id: a browser does not pass it on.
+fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
+    let response = match response {
+        Ok(response) => response,
+        Err(error) => return format!("event: error\ndata: {}\n\n", respond::error_document(&error)).into(),
+    };
+    let id = match response.position.as_str() {
+        // The client goes on with the revision that it has asked for.
+        "" => String::new(),
+        position => format!("id: {position}\n"),
+    };
+    // The end of a difference is worth an event, even if it tells no change.
+    if response.events.is_empty() && !response.restart && !response.net {
+        // A comment, if there is no id: an event has at least a line.
+        return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
+    }
+    let mut event = format!("{id}data: ").into_bytes();
+    serde_json::to_writer(&mut event, &response).expect("its parts are text and numbers");
+    event.extend(b"\n\n");
+    // A client may take its time.
+    event.shrink_to_fit();
+    event.into()
+}

@@ -1,0 +1,146 @@
+//! Passes the requests of a connection to what its port serves.
+
+use std::convert::Infallible;
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::{CONNECTION, DATE};
+use axum::http::{HeaderValue, Request, Response, Version};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use lograft_actor::Activity;
+use lograft_api::grpc::is_grpc;
+use lograft_api::{Served, Session};
+use lograft_os::clock::today;
+use lograft_service::Error;
+use tonic::codegen::Service as _;
+
+use super::Port;
+use super::body::{IncomingBody, OutgoingBody};
+use super::usage::{ConnectionUsage, OpenRequest};
+use crate::tls::Certificate;
+
+/// A request that is rejected, or has to wait for others of its connection, counts as this many frames of a flood.
+///
+/// 128: a connection that only opens requests is soon read slowly. One response lifts that.
+const WAITING_FRAMES: usize = 128;
+
+/// No reservation covers the response to a request that was not admitted. It has no body if its connection has more than this
+/// many unread bytes.
+const MAX_UNRESERVED_BYTES: usize = 64 << 10;
+
+/// What serves the requests of one connection.
+pub(super) enum Target {
+    Api(Box<Port>, Session),
+    /// The peer port, or the client port of a node that is still bootstrapping. The routes of the peer port find the
+    /// connection's certificate and activity among a request's extensions.
+    Router(Box<Port>, Router, Option<(Option<Arc<Certificate>>, Activity)>),
+    /// Every request gets this error.
+    Reject(Error),
+}
+
+/// The service of one connection.
+pub(super) struct Handler {
+    pub(super) target: Target,
+    pub(super) usage: Arc<ConnectionUsage>,
+    /// An HTTP/1.1 connection ends with its next response.
+    pub(super) is_closing: Arc<AtomicBool>,
+}
+
+impl hyper::service::Service<Request<Incoming>> for Handler {
+    type Response = Response<OutgoingBody>;
+    type Error = Infallible;
+    type Future = Responding;
+
+    fn call(&self, request: Request<Incoming>) -> Responding {
+        let (is_http_2, is_grpc) = (request.version() >= Version::HTTP_2, is_grpc(&request));
+        let mut request =
+            request.map(|body| Body::new(IncomingBody { body, usage: Arc::clone(&self.usage) }));
+        let reject = |request: &Request<Body>, error: &Error| {
+            ready(Served { response: lograft_api::error_response(request, error), reservation: None }).boxed()
+        };
+        let mut is_admitted = false;
+        let served = match &self.target {
+            Target::Reject(error) => reject(&request, error),
+            Target::Api(port, _) | Target::Router(port, ..) if let Err(error) = port.check(&request) => {
+                reject(&request, &error)
+            }
+            Target::Api(_, session) => {
+                if session.is_saturated() {
+                    self.usage.count_frames(WAITING_FRAMES);
+                }
+                session.serve(request)
+            }
+            Target::Router(_, router, peer) => {
+                if let Some((certificate, activity)) = peer {
+                    is_admitted = true;
+                    request.extensions_mut().insert(activity.clone());
+                    if let Some(certificate) = certificate {
+                        request.extensions_mut().insert(Arc::clone(certificate));
+                    }
+                }
+                router
+                    .clone()
+                    .call(request)
+                    .map(|Ok(response)| Served { response, reservation: None })
+                    .boxed()
+            }
+        };
+        Responding {
+            served,
+            request: Some(self.usage.begin()),
+            is_admitted,
+            is_closing: (!is_http_2).then(|| Arc::clone(&self.is_closing)),
+            // The library adds it only over HTTP/1.1, and gRPC has no use for it.
+            needs_date: is_http_2 && !is_grpc,
+        }
+    }
+}
+
+/// The response to a request, while it is produced.
+pub(super) struct Responding {
+    served: BoxFuture<'static, Served>,
+    request: Option<OpenRequest>,
+    /// It needs no reservation: the peer port bounds its streams instead.
+    is_admitted: bool,
+    /// `None` over HTTP/2, which has its own way to end a connection.
+    is_closing: Option<Arc<AtomicBool>>,
+    needs_date: bool,
+}
+
+impl Future for Responding {
+    type Output = Result<Response<OutgoingBody>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Served { mut response, reservation } = ready!(self.served.poll_unpin(context));
+        let request = self.request.take().expect("a future is not polled after it is ready");
+        let is_admitted = self.is_admitted || reservation.is_some();
+        if is_admitted {
+            request.0.reset_flood_counter();
+        } else {
+            request.0.count_frames(WAITING_FRAMES);
+            if request.0.unread_bytes() > MAX_UNRESERVED_BYTES {
+                *response.body_mut() = Body::empty();
+                response.headers_mut().remove(axum::http::header::CONTENT_LENGTH);
+            }
+        }
+        if self
+            .is_closing
+            .as_ref()
+            .is_some_and(|is_closing| !is_admitted || is_closing.load(Ordering::Relaxed))
+        {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        if self.needs_date {
+            let date = HeaderValue::try_from(httpdate::fmt_http_date(today()));
+            response.headers_mut().insert(DATE, date.expect("a date is ASCII"));
+        }
+        Poll::Ready(Ok(response.map(|body| OutgoingBody::new(body, request, reservation))))
+    }
+}

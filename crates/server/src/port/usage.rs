@@ -1,0 +1,103 @@
+//! What a connection does, as far as its time limits and its pacing depend on it.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use lograft_actor::rate_limited_log::RateLimitedLog;
+use tracing::warn;
+
+/// The counters of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectionUsage {
+    from: Option<IpAddr>,
+    /// How often connections of this port were throttled.
+    pub(super) throttled: Arc<RateLimitedLog>,
+    open: AtomicUsize,
+    begun: AtomicUsize,
+    /// Frames received since the connection last did useful work.
+    idle_frames: AtomicUsize,
+    /// Response bytes that are not written yet, by the parity of the period in which they were produced.
+    unread_bytes: [AtomicUsize; 2],
+    period: AtomicUsize,
+}
+
+/// A request, from its head until its response body is dropped.
+#[derive(Debug)]
+pub(super) struct OpenRequest(pub(super) Arc<ConnectionUsage>);
+
+/// Response bytes that wait for the client.
+#[derive(Debug)]
+pub(super) struct Unread {
+    usage: Arc<ConnectionUsage>,
+    parity: usize,
+    bytes: usize,
+}
+
+impl ConnectionUsage {
+    pub(super) fn new(from: Option<IpAddr>, throttled: Arc<RateLimitedLog>) -> Self {
+        Self { from, throttled, ..Self::default() }
+    }
+
+    pub(super) fn begin(self: &Arc<Self>) -> OpenRequest {
+        self.begun.fetch_add(1, Ordering::Relaxed);
+        self.open.fetch_add(1, Ordering::Relaxed);
+        OpenRequest(Arc::clone(self))
+    }
+
+    /// The requests that are open now, and all that were ever begun.
+    pub(super) fn requests(&self) -> (usize, usize) {
+        (self.open.load(Ordering::Relaxed), self.begun.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn count_frames(&self, frames: usize) {
+        self.idle_frames.fetch_add(frames, Ordering::Relaxed);
+    }
+
+    /// The connection did useful work.
+    pub(super) fn reset_flood_counter(&self) {
+        self.idle_frames.store(0, Ordering::Relaxed);
+    }
+
+    /// Whether more than `limit` frames have arrived without useful work. If so, `forgiven` of them no longer count.
+    pub(super) fn is_flooding(&self, limit: usize, forgiven: usize) -> bool {
+        if self.idle_frames.load(Ordering::Relaxed) <= limit {
+            return false;
+        }
+        self.idle_frames.fetch_sub(forgiven, Ordering::Relaxed);
+        self.throttled
+            .tell(|others| warn!(others, from = ?self.from, "throttling connection: HTTP/2 frame flood"));
+        true
+    }
+
+    pub(super) fn unread(self: &Arc<Self>, bytes: usize) -> Unread {
+        let parity = self.period.load(Ordering::Relaxed) % 2;
+        self.unread_bytes[parity].fetch_add(bytes, Ordering::Relaxed);
+        Unread { usage: Arc::clone(self), parity, bytes }
+    }
+
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.unread_bytes.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Ends a period. Returns whether bytes from before it are still unread.
+    pub(super) fn next_period(&self) -> bool {
+        let next = self.period.load(Ordering::Relaxed) + 1;
+        // Read before the next period begins, because that one uses the same counter.
+        let is_stale = self.unread_bytes[next % 2].load(Ordering::Relaxed) > 0;
+        self.period.store(next, Ordering::Relaxed);
+        is_stale
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.usage.unread_bytes[self.parity].fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}

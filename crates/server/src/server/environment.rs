@@ -1,0 +1,150 @@
+//! What the service layer and the peers need from each other and from the server: TLS, warnings, and the status of members.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::peer::{Neighbours, StatusSource};
+use crate::port::Audience;
+use crate::tls::Tls;
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
+use lograft_api::{PeerStatus, status_response};
+use lograft_config::HttpUrl;
+use lograft_node::{Header, MemberStatus};
+use lograft_proto::v1;
+use lograft_proto::v1::write_blocker::Reason;
+use lograft_service::{Environment, PortStatus, Service};
+use tonic::Status;
+
+/// The server around a service.
+#[derive(Debug)]
+pub(super) struct ServerEnvironment {
+    pub(super) exposure: Exposure,
+    /// Unsafe settings that were found at startup.
+    pub(super) startup_warnings: Vec<String>,
+    pub(super) neighbours: Neighbours,
+}
+
+impl Environment for ServerEnvironment {
+    fn ports(&self) -> Vec<PortStatus> {
+        self.exposure.ports()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        [self.exposure.warnings(), self.startup_warnings.clone()].concat()
+    }
+
+    fn probe(&self, own: Header, member: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>> {
+        let blockers = |status: v1::StatusResponse| {
+            let blockers = status.write_blockers.into_iter();
+            blockers
+                .filter(|blocker| rejects_forwarded_writes(blocker.reason()))
+                .map(|blocker| blocker.message)
+                .collect()
+        };
+        PeerStatus::status(&self.neighbours, own, member).map_ok(blockers).boxed()
+    }
+}
+
+/// Whether a leader with this blocker also rejects the writes of its followers' clients.
+const fn rejects_forwarded_writes(reason: Reason) -> bool {
+    match reason {
+        Reason::DiskFull | Reason::QuorumDiskFull => true,
+        // The followers can commit without the leader's disk, each node audits only its own clients, and a leader that
+        // stops hands over first.
+        Reason::DiskStuck
+        | Reason::AuditLog
+        | Reason::ShuttingDown
+        | Reason::NoLeader
+        | Reason::Unspecified => false,
+    }
+}
+
+impl PeerStatus for Neighbours {
+    fn status(
+        &self,
+        own: Header,
+        member: MemberStatus,
+    ) -> BoxFuture<'static, Result<v1::StatusResponse, String>> {
+        let neighbours = self.clone();
+        async move { neighbours.status(own, &member).await }.boxed()
+    }
+}
+
+impl StatusSource for Service {
+    fn status(&self) -> BoxFuture<'_, Result<v1::StatusResponse, Status>> {
+        self.status_for_peer()
+            .map_ok(status_response)
+            .map_err(|error| Status::unavailable(error.message()))
+            .boxed()
+    }
+}
+
+/// The ports of a node.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Exposure {
+    ports: Vec<AddressGroup>,
+}
+
+/// The addresses for clients, or those for peers.
+#[derive(Clone, Debug)]
+struct AddressGroup {
+    /// Clients or peers.
+    of: &'static str,
+    urls: Vec<HttpUrl>,
+    tls: Option<Arc<Tls>>,
+}
+
+impl Exposure {
+    /// Adds a port.
+    pub(crate) fn with(mut self, of: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
+        self.ports.push(AddressGroup { of, urls: urls.to_vec(), tls });
+        self
+    }
+
+    fn ports(&self) -> Vec<PortStatus> {
+        let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let status = |port: &AddressGroup| PortStatus {
+            audience: port.of,
+            is_tls: port.urls.iter().all(HttpUrl::is_tls),
+            certificate_expires_s: port.tls.as_deref().map(Tls::expires).map_or(0, seconds),
+            ca_expires_s: port.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
+        };
+        self.ports.iter().map(status).collect()
+    }
+
+    /// What is unsafe, or will soon not work any more.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let of_port = |port: &AddressGroup| {
+            let of = port.of;
+            let despite = if of == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
+            let open = port.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()).map(|url| {
+                format!(
+                    "{url} for {of} has no TLS: whoever reaches that port can read and change everything{despite}; use https://"
+                )
+            });
+            let of_files = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
+            open.into_iter()
+                .chain(of_files.into_iter().map(move |warning| format!("TLS for {of}: {warning}")))
+        };
+        self.ports.iter().flat_map(of_port).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_plaintext_peer_port_beyond_loopback_bypasses_auth() {
+        for (of, url, warns) in [
+            (Audience::Peers, "http://0.0.0.0:2380", true),
+            (Audience::Peers, "http://127.0.0.1:2380", false),
+            (Audience::Peers, "https://0.0.0.0:2380", false),
+            (Audience::Clients, "http://0.0.0.0:2379", false),
+        ] {
+            let exposure = Exposure::default().with(of.as_str(), &[HttpUrl::parse(url).unwrap()], None);
+            let count = exposure.warnings().iter().filter(|warning| warning.contains("auth enabled")).count();
+            assert_eq!(count, usize::from(warns), "{url}");
+        }
+    }
+}
