@@ -40,4 +40,4 @@ pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/logr
 /// The methods of the client port, such as `Kv/Set`.
 pub(crate) const METHODS: &[&str] = &include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
-pub use lograft_client::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};
+pub use lograft_client::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};

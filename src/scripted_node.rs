@@ -50,7 +50,6 @@ struct State {
     store: Store,
     feed: Arc<ChangeFeed>,
     error: Option<RequestError>,
-    refuses_ids: bool,
     forgets_ids: bool,
     mute: bool,
     mutes_watches: bool,
@@ -65,11 +64,6 @@ impl Script {
     /// From now on every request fails with this error.
     pub(crate) fn fail_with(&self, error: RequestError) {
         self.state.lock().unwrap().error = Some(error);
-    }
-
-    /// From now on writes with an id are not understood, as in a cluster with an older member.
-    pub(crate) fn refuse_ids(&self) {
-        self.state.lock().unwrap().refuses_ids = true;
     }
 
     /// From now on writes that may have been sent before are too old to know whether they were applied.
@@ -177,9 +171,6 @@ impl State {
 
     fn body(&mut self, request: &ClientRequest) -> Result<ResponseBody, RequestError> {
         Ok(match request {
-            ClientRequest::Write(Command::Once(..)) if self.refuses_ids => {
-                return Err(RequestError::NotUnderstood { members: "n2".to_owned() });
-            }
             ClientRequest::Write(Command::Once(Once { issued: Some(_), .. }, _)) if self.forgets_ids => {
                 let revision = self.store.revision();
                 let effect = Effect::Refused(Refusal::TooOld { forgotten: revision });
@@ -303,12 +294,10 @@ pub(crate) fn node(limits: Limits) -> (NodeHandle, Script) {
     let (handle, mut mailbox) = handle(limits);
     let mut store = Store::new();
     store.remember_deletions();
-    store.set_feature_level(level::CURRENT);
     let state = State {
         store,
         feed: Arc::clone(handle.feed()),
         error: None,
-        refuses_ids: false,
         forgets_ids: false,
         mute: false,
         mutes_watches: false,

@@ -22,9 +22,6 @@ jobs:
       options: --privileged --cgroupns=host
     steps:
       - uses: actions/checkout@v4
-        with:
-          # The upgrade begins with an older program of this repository.
-          fetch-depth: 0
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: scripts/install-tools

@@ -16,7 +16,6 @@ use super::{Api, ApiError};
 use crate::budget::tenants::Tenant;
 use crate::proto::v1;
 use lograft_client::token;
-use lograft_types::level;
 
 /// Operators are warned so long before the last of their tokens expires.
 ///
@@ -84,12 +83,7 @@ impl Api {
                 let access = self.read_access(timeout).await.map_err(ApiError::not_applied)?;
                 self.would_operate(&access)?;
             }
-            // Older members know no dates.
-            AccessChange::AddToken { created_s, .. }
-                if self.handle.status().await?.feature_level >= level::RIGHTS =>
-            {
-                *created_s = now_s();
-            }
+            AccessChange::AddToken { created_s, .. } => *created_s = now_s(),
             AccessChange::RemoveToken { user, sha256 } => {
                 if user.is_empty() || sha256.len() < token::DIGEST_CHARS {
                     let access = self.read_access(timeout).await.map_err(ApiError::not_applied)?;

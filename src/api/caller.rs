@@ -17,7 +17,7 @@ use lograft_kv::{
     Access, Command, Effect, KeyRange, Once, Outcome, Refusal, RequestMark, Right, Signer, Store, Token, Txn,
 };
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
-use lograft_types::{LeaseId, level};
+use lograft_types::LeaseId;
 use tokio::time::{Duration, Instant, sleep};
 
 use super::offload::{KEY_BYTES, offload};
@@ -103,13 +103,10 @@ impl Caller {
     }
 
     /// How this user signs a write.
-    fn signer(&self, user: &str, access: &Access) -> Signer {
+    fn signer(&self, user: &str) -> Signer {
         let user = user.to_owned();
         match self {
-            // Older members know no dates, and no tokens in the log.
-            Self::Token(digest) if access.token(digest).is_some_and(|(_, token)| token.created_s > 0) => {
-                Signer::Token { user, token: digest[..token::ID_CHARS].to_owned() }
-            }
+            Self::Token(digest) => Signer::Token { user, token: digest[..token::ID_CHARS].to_owned() },
             _ => Signer::User(user),
         }
     }
@@ -381,10 +378,7 @@ impl Api {
     /// Why the caller may not carry out a transaction as of this state, if there is a reason.
     pub(super) fn denial(&self, store: &Store, txn: &Txn) -> Option<Denial> {
         let guard = store.guard().map(AsRef::as_ref);
-        check(guard, Caller::current().as_ref(), |access, user| {
-            access.lacks_for_txn(user, txn, level::RIGHTS)
-        })
-        .err()
+        check(guard, Caller::current().as_ref(), |access, user| access.lacks_for_txn(user, txn)).err()
     }
 
     /// Waits until this node knows whether rights are checked, if it has just started: it may have been away when that began.
@@ -432,10 +426,8 @@ impl Api {
                 }
                 Refusal::Nobody => Denial::Nobody,
                 Refusal::Forbidden => {
-                    let lacks = |level| answer.guard.as_deref()?.lacks_for(user?, unsigned, level);
-                    // Whichever level is in force.
-                    let right = lacks(level::RIGHTS).or_else(|| lacks(level::OWNER));
-                    right.map_or(Denial::OfLease, Denial::Forbidden)
+                    let lacks = || answer.guard.as_deref()?.lacks_for(user?, unsigned);
+                    lacks().map_or(Denial::OfLease, Denial::Forbidden)
                 }
                 Refusal::NoLease(lease) if user.is_some() && self.audit.is_some() => {
                     if let Ok((_, store)) = Box::pin(self.view(Consistency::Serializable, timeout)).await {
@@ -510,10 +502,9 @@ impl Api {
         let signer = |access: &Access| -> Result<Signer, Denial> {
             let caller = caller.as_ref().ok_or(Denial::Nobody)?;
             let user = caller.user(access)?;
-            // Judged by the newest rules, also during an upgrade.
-            let lacks = access.lacks_for(user, &command, level::RIGHTS);
+            let lacks = access.lacks_for(user, &command);
             let lacks = lacks.or_else(|| access.lacks_any_write(user, &command));
-            lacks.map_or_else(|| Ok(caller.signer(user, access)), |right| Err(Denial::Forbidden(right)))
+            lacks.map_or_else(|| Ok(caller.signer(user)), |right| Err(Denial::Forbidden(right)))
         };
         let mut judged = signer(&access);
         if judged.is_err() {

@@ -14,7 +14,7 @@ use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 use super::check::Invalid;
-use crate::proto::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME};
+use crate::proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
 
 /// Longer keys are cut in messages about rights, which must fit into the headers of a response.
 const MAX_KEY_CHARS: usize = 100;
@@ -55,23 +55,13 @@ pub struct ApiError {
     pub found: Option<Revision>,
     /// A disk is full, so retrying soon is useless.
     pub disk_full: bool,
-    /// Some members do not understand the request yet.
-    pub needs_upgrade: bool,
     /// The cluster of this node, if the request is meant for another one.
     pub own_cluster: Option<ClusterId>,
 }
 
 impl ApiError {
     fn new(code: Code, message: impl Into<Cow<'static, str>>, certainty: Option<Certainty>) -> Self {
-        Self {
-            code,
-            message: message.into(),
-            certainty,
-            found: None,
-            disk_full: false,
-            needs_upgrade: false,
-            own_cluster: None,
-        }
+        Self { code, message: message.into(), certainty, found: None, disk_full: false, own_cluster: None }
     }
 
     /// The request is invalid, and sending it again is useless.
@@ -477,8 +467,7 @@ impl From<RequestError> for ApiError {
             | RequestError::SnapshotFailed { .. } => (Code::Unavailable, None),
         };
         let disk_full = error.write_blocker() == Some(WriteBlocker::DiskFull);
-        let needs_upgrade = matches!(error, RequestError::NotUnderstood { .. });
-        Self { disk_full, needs_upgrade, ..Self::new(code, error.to_string(), certainty) }
+        Self { disk_full, ..Self::new(code, error.to_string(), certainty) }
     }
 }
 
@@ -487,9 +476,6 @@ impl From<ApiError> for Status {
         let mut status = Self::new(fault.code, fault.message);
         if let Some(certainty) = fault.certainty {
             status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(certainty.as_str()));
-        }
-        if fault.needs_upgrade {
-            status.metadata_mut().insert(NEEDS_UPGRADE, MetadataValue::from_static("true"));
         }
         if let Some(own) = fault.own_cluster {
             status.metadata_mut().insert(CLUSTER_ID, MetadataValue::from(own.get()));

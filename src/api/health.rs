@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use lograft_node::{ClientRequest, RequestError, Status, WriteBlocker};
-use lograft_types::{LogIndex, level};
+use lograft_types::LogIndex;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Api, ApiError};
@@ -15,7 +15,7 @@ use crate::proto::v1::write_blocker::Reason;
 use crate::tasks::blocking;
 
 impl Api {
-    /// Checks that the node serves linearizable reads and understands every kind of request.
+    /// Checks that the node serves linearizable reads, and is not about to commit the first configuration.
     ///
     /// # Errors
     /// Why it does not.
@@ -25,11 +25,10 @@ impl Api {
         }
         self.handle.request(ClientRequest::Barrier, timeout).await?;
         let status = self.handle.status().await?;
-        let understood = status.members.iter().map(|member| member.feature_level).min();
         let is_new = status.configuration_index == LogIndex::ZERO;
-        // Beside older members, there is no first configuration to wait for.
-        if is_new && understood.is_some_and(|understood| understood >= level::MEMBERSHIP) {
-            let message = "the cluster is new, and takes only plain writes for a moment: try again";
+        // The first configuration waits for a member that has never run, but a majority can serve meanwhile.
+        if is_new && status.members.iter().all(|member| member.feature_level > 0) {
+            let message = "the cluster is starting: its first configuration is not committed yet; try again";
             return Err(ApiError::unhealthy(message));
         }
         Ok(())

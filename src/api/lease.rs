@@ -52,13 +52,8 @@ impl Api {
         let until = self.deadline(timeout);
         self.check_lease_share(LeaseId::new(id), timeout).await?;
         let timeout = Some(until.saturating_duration_since(Instant::now()));
-        let grant = |label| Command::Grant { lease: LeaseId::new(id), ttl_ms, label };
-        let mut granted = self.change_lease(grant(Some(Label { name, since_s: now_s() })), timeout).await;
-        if granted.as_ref().is_err_and(|error| error.needs_upgrade) {
-            // Older members know no labels.
-            granted = self.change_lease(grant(None), timeout).await;
-        }
-        match granted? {
+        let label = Some(Label { name, since_s: now_s() });
+        match self.change_lease(Command::Grant { lease: LeaseId::new(id), ttl_ms, label }, timeout).await? {
             (of, Effect::Granted { .. }) => Ok(v1::GrantResponse { header: Some(header(of)), id, ttl_ms }),
             _ => Err(ApiError::misfit()),
         }

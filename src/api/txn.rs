@@ -9,7 +9,7 @@ use lograft_kv::{
 };
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
-use lograft_types::{LeaseId, Revision, level};
+use lograft_types::{LeaseId, Revision};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -133,7 +133,7 @@ impl Api {
         let _place = budget::for_list(self.tenant(), until).await?;
         let (header, store) = self.view(consistency, timeout).await?;
         let guard = store.guard().map(AsRef::as_ref);
-        self.permit(guard, |access, user| access.lacks_for_txn(user, &txn, level::RIGHTS))?;
+        self.permit(guard, |access, user| access.lacks_for_txn(user, &txn))?;
         let user = self.user(guard)?;
         if let Some(lease) = txn.if_lease {
             self.note_foreign_lease(&store, lease, None);

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_storage::database::{self, BackupStamp, DatabaseError, DatabaseFile, DatabaseHeader};
 use lograft_storage::{Directory, DirectoryError, FORMAT_VERSION, HostOs, Meta, Standing};
-use lograft_types::{LogIndex, Membership, MembershipError, level};
+use lograft_types::{LogIndex, Membership, MembershipError};
 
 use crate::actor::snapshot_files::{drive, load_threads};
 use crate::backup::receiver::parent_of;
@@ -98,10 +98,8 @@ pub fn restore(
     })?;
     lograft_node::verify(&backup, load_threads())?;
     let founded = config.restored(backup.id(), rand::random())?;
-    // What the first entries do is no different from before: the requests of a user are still found. No member of this
-    // version has a higher level than its own.
-    let feature_level = backup.header().configuration.feature_level.min(level::CURRENT);
-    let configuration = Membership { feature_level, ..Membership::first(&founded.members) };
+    // The backup's feature level is dropped: as in any new cluster, the members announce their own.
+    let configuration = Membership::first(&founded.members);
     configuration.check()?;
     let mut directory = Directory::open_for_restore(&config.data_dir)?;
     // Removes what an interrupted restore has left.

@@ -2,7 +2,9 @@
 
 use lograft_kv::Command;
 use lograft_node::limits::{KIB, Limits};
-use lograft_node::{AppendRequest, ClientRequest, Envelope, Forward, ForwardId, ForwardRequest, PeerRequest};
+use lograft_node::{
+    AppendRequest, ClientRequest, Envelope, Forward, ForwardId, ForwardRequest, ForwardResponse, PeerRequest,
+};
 use lograft_raft as raft;
 use lograft_types::{ClusterId, EntryMeta, Identity, NodeId, Term};
 use prost::Message;
@@ -307,7 +309,14 @@ fn forward_response(message: v1::ForwardResponse) -> &'static str {
             return "refused";
         }
     };
-    let again = wire::forward_response_to_wire(id, Ok(answer.clone()), 0);
+    let again = wire::forward_response_to_wire(id, Ok(answer.clone()));
+    let answer = match answer {
+        ForwardResponse::Applied { id, mut outcome } => {
+            outcome.effect = outcome.effect.without_unasked();
+            ForwardResponse::Applied { id, outcome }
+        }
+        other => other,
+    };
     assert_eq!((again.id, wire::forward_response_from_wire(again, leader)), (id, Ok(answer)));
     "forward response"
 }
@@ -342,7 +351,7 @@ fn install_response(message: &v1::InstallSnapshotResponse) -> &'static str {
 
 fn handshake(hello: &v1::HandshakeRequest) -> &'static str {
     let envelope: Envelope = wire::envelope!(hello);
-    match envelope.check(IDENTITY) {
+    match wire::check_protocol(hello.protocol).and(envelope.check(IDENTITY)) {
         Ok(()) => {
             let said = wire::introduction!(hello.clone());
             let heard = wire::heard_from_wire(hello.heard);

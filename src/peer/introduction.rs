@@ -35,7 +35,7 @@ impl OwnIntroduction {
         introduction
     }
 
-    /// A peer has reached the node at this URL. Older versions name none.
+    /// A peer has reached the node at this URL.
     pub(super) fn reached(&self, url: String) {
         let is_plain = url.len() <= MAX_URL_BYTES && !url.contains(char::is_control);
         if is_plain && HttpUrl::parse(&url).is_ok() {

@@ -36,6 +36,8 @@ use crate::client::net::REDIAL_INTERVAL;
 use crate::observe::rate_limited_log::RecentLines;
 use crate::observe::sanitize::sanitize;
 use crate::peer::Dialer;
+use crate::peer::service::refused;
+use crate::peer::wire::{PROTOCOL, check_protocol};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_client::RaftClient;
@@ -103,7 +105,7 @@ pub enum JoinResult {
 /// What one of the first members says about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FounderInfo {
-    /// The incarnation of its data directory; 0 in older versions.
+    /// The incarnation of its data directory.
     pub incarnation: u64,
     /// Its feature level.
     pub feature_level: u32,
@@ -332,6 +334,7 @@ impl Newcomer {
             feature_level: self.feature_level,
             peer_urls: Vec::new(),
             is_restored: self.is_restored,
+            protocol: PROTOCOL,
         }
     }
 
@@ -354,7 +357,7 @@ impl Newcomer {
             Answer::New | Answer::MayFound => {
                 let own =
                     FounderInfo { incarnation: response.incarnation, feature_level: response.feature_level };
-                // Older versions do not say.
+                // Only a node that has bootstrapped sends the initial members.
                 let known =
                     Membership::decode(&response.membership).map(|membership| introduced(&membership));
                 JoinAnswer::MayFound { own, known: known.unwrap_or_default() }
@@ -442,6 +445,7 @@ impl AddressChange {
             feature_level: level::CURRENT,
             peer_urls: vec![self.peer_url.clone()],
             is_restored: false,
+            protocol: PROTOCOL,
         };
         let response = ask(dialer, member, url, question).await?;
         if response.answer() != Answer::Joined {
@@ -450,7 +454,7 @@ impl AddressChange {
         let membership = Membership::decode(&response.membership).map_err(|error| error.to_string())?;
         let known = membership.find(&self.name).map(|member| member.peer_urls.as_slice());
         let is_changed = known == Some(std::slice::from_ref(&self.peer_url));
-        is_changed.then_some(()).ok_or_else(|| "it runs an older version".to_owned())
+        is_changed.then_some(()).ok_or_else(|| "its configuration does not have the new address".to_owned())
     }
 }
 
@@ -465,7 +469,7 @@ pub(crate) async fn members(
     name: String,
     incarnation: u64,
 ) -> Result<Membership, String> {
-    let question = v1::JoinRequest { name, incarnation, ..Default::default() };
+    let question = v1::JoinRequest { name, incarnation, protocol: PROTOCOL, ..Default::default() };
     let response = ask(dialer, member, url, question).await?;
     if response.answer() != Answer::Joined {
         return Err(response.reason);
@@ -491,6 +495,11 @@ async fn ask(
     };
     // These texts reach the log, stderr, systemd and clients.
     match answer.await {
+        Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
+            // A cluster exists there, so this node must not bootstrap another one in its place.
+            Answer::Refused => Ok(v1::JoinResponse { reason: refusal.to_string(), ..response }),
+            Answer::Unspecified | Answer::New | Answer::MayFound | Answer::Joined => Err(refusal.to_string()),
+        },
         Ok(response) => Ok(v1::JoinResponse {
             name: sanitize(&response.name, MAX_NAME_BYTES),
             reason: sanitize(&response.reason, MAX_REASON_BYTES),
@@ -498,6 +507,11 @@ async fn ask(
         }),
         Err(why) => Err(sanitize(&why, MAX_REASON_BYTES)),
     }
+}
+
+/// A response that has only the protocol version.
+pub(super) fn join_response() -> v1::JoinResponse {
+    v1::JoinResponse { protocol: PROTOCOL, ..Default::default() }
 }
 
 /// How a node answers its peers while it is new.
@@ -558,6 +572,7 @@ type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 impl Raft for NewcomerService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         Self::authenticate(&request, &request.get_ref().name, None)?;
+        check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
             cluster_id: self.would_found.map_or(0, ClusterId::get),
@@ -565,7 +580,7 @@ impl Raft for NewcomerService {
             feature_level: self.feature_level,
             is_restored: self.is_restored,
             name: self.name.clone(),
-            ..v1::JoinResponse::default()
+            ..join_response()
         }))
     }
 

@@ -261,7 +261,8 @@ impl Link {
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
         let envelope: Envelope = wire::envelope!(answer);
-        if let Err(refusal) = envelope.check(self.identity()) {
+        if let Err(refusal) = wire::check_protocol(answer.protocol).and(envelope.check(self.identity())) {
+            self.actor.refused().await?;
             return Err(Status::failed_precondition(refusal.to_string()).into());
         }
         if envelope.from != self.peer.id {
@@ -308,12 +309,11 @@ impl Link {
         let (entries, entry_queue) = mpsc::channel(WIRE_QUEUE);
         let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
         let beat = Mutex::new((0, Instant::now()));
-        let level = self.introduction.settled().feature_level;
         let mut forwarder = data.clone();
         let (heartbeat_answers, entry_answers, forward_answers) = tokio::try_join!(
             control.append_entries(ReceiverStream::new(heartbeat_queue)),
             data.append_entries(ReceiverStream::new(entry_queue)),
-            forwarder.forward(wire::forward_stream(ReceiverStream::new(forward_queue), level)),
+            forwarder.forward(ReceiverStream::new(forward_queue)),
         )?;
         let mut answers = stream::select(heartbeat_answers.into_inner(), entry_answers.into_inner());
         let next = {

@@ -24,6 +24,7 @@ use super::dialer::Dialer;
 use crate::actor::{NodeHandle, PeerHandle};
 use crate::observe::sanitize::sanitize;
 use crate::peer::join;
+use crate::peer::wire::PROTOCOL;
 use crate::shared_answer::SharedAnswer;
 use crate::tls::Certificate;
 
@@ -350,7 +351,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_says_nothing_costs_no_more_than_one_wait() {
-        let lagging = testing::peer(Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5) }).await;
+        let lagging = testing::peer(Says {
+            in_handshake: NodeId::new(5),
+            with_votes: NodeId::new(5),
+            protocol: PROTOCOL,
+        })
+        .await;
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let silent = format!("http://{}", silent.local_addr().unwrap());
         let mut proof = proof(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
@@ -369,7 +375,7 @@ mod tests {
 
     #[tokio::test]
     async fn pitfall_88_members_that_lag_refuse_a_new_one_only_as_a_majority() {
-        let says = Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5) };
+        let says = Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5), protocol: PROTOCOL };
         let lagging = testing::peer(says).await;
         let member = |id: u64, url: &str| Member {
             id: NodeId::new(id),

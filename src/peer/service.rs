@@ -29,7 +29,7 @@ use crate::actor::snapshot_files::SnapshotFiles;
 use crate::actor::{Activity, ActorGone, ForwardResult, NodeHandle, PeerHandle};
 use crate::api::{Api, check};
 use crate::observe::rate_limited_log::RecentLines;
-use crate::peer::join::{Caller, Newcomer, Verdict, judge};
+use crate::peer::join::{Caller, Newcomer, Verdict, join_response, judge};
 use crate::proto::v1;
 use crate::proto::v1::join_response::Answer;
 use crate::proto::v1::raft_server::Raft;
@@ -273,8 +273,11 @@ impl Raft for RaftService {
         if hello.cluster_id != self.actor.identity().cluster.get() {
             self.check_displacement(&hello, &proof);
         }
-        self.admit(wire::envelope!(hello)).await?;
         let peer = NodeId::new(hello.from);
+        if let Err(refusal) = wire::check_protocol(hello.protocol) {
+            return Err(self.refuse(peer, &refusal).await);
+        }
+        self.admit(wire::envelope!(hello)).await?;
         let heard = wire::heard_from_wire(hello.heard);
         if let Err(refusal) = proof.check(peer).await {
             if ![0, self.introduction.settled().incarnation].contains(&heard.incarnation) {
@@ -299,7 +302,7 @@ impl Raft for RaftService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
         let asks = request.into_inner();
-        if let Err(refusal) = proof.check_name(&asks.name) {
+        if let Err(refusal) = proof.check_name(&asks.name).and(wire::check_protocol(asks.protocol)) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         let cluster = self.actor.identity().cluster;
@@ -322,14 +325,14 @@ impl Raft for RaftService {
             Verdict::MayFound => {
                 let answer = Answer::MayFound.into();
                 let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
-                let response = v1::JoinResponse { answer, cluster_id, membership, ..Default::default() };
+                let response = v1::JoinResponse { answer, cluster_id, membership, ..join_response() };
                 return Ok(Response::new(response));
             }
             Verdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
                 let named = newest.find(&asks.name).filter(|member| member.name == asks.name);
                 let (cluster_id, node_id) = (cluster.get(), named.map_or(0, |member| member.id.get()));
-                let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..Default::default() };
+                let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..join_response() };
                 return Ok(Response::new(response));
             }
             Verdict::Known if asks.peer_urls.is_empty() => committed,
@@ -364,7 +367,7 @@ impl Raft for RaftService {
             node_id: member.id.get(),
             added_index: member.added_index.get(),
             membership: encoded(&membership)?,
-            ..Default::default()
+            ..join_response()
         }))
     }
 
@@ -461,11 +464,10 @@ impl Raft for RaftService {
         let (answers, answered) = mpsc::channel::<ForwardResult>(most);
         let slots = Arc::new(Semaphore::new(most));
         let proof = Proof::of(&request, &self.actor, self.registry.clone());
-        let feature_level = wire::level_of(&request);
         spawn(forwards::receive(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
-            Ok(wire::forward_response_to_wire(reply.id, reply.result, feature_level))
+            Ok(wire::forward_response_to_wire(reply.id, reply.result))
         });
         // Keepalives spare the sender its pings, which would time out behind its entries on a slow link.
         let mut keepalives =
@@ -505,6 +507,7 @@ pub(super) fn refused(refusal: &Refusal) -> Status {
         | Refusal::OtherLife { .. }
         | Refusal::RunsTwice { .. }
         | Refusal::TooOld { .. }
+        | Refusal::OtherProtocol { .. }
         | Refusal::SecondLeader { .. }
         | Refusal::ImpossibleSender(_) => Status::failed_precondition(refusal.to_string()),
         Refusal::OtherCertificate { .. } => Status::permission_denied(refusal.to_string()),

@@ -82,7 +82,6 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, Snaps
         state_hash: store.state_hash(),
         configuration: Membership::first(&[member(1), member(2), member(3)]),
         keys: store.len() as u64,
-        needed_level: store.needed_level(),
     };
     let files = SnapshotFiles::new(dir, CLUSTER);
     let order = SnapshotOrder { header, lines: store.lines(), bytes_per_second: u64::MAX };
@@ -132,6 +131,7 @@ struct Peer {
 pub(super) struct Says {
     pub(super) in_handshake: NodeId,
     pub(super) with_votes: NodeId,
+    pub(super) protocol: u32,
 }
 
 #[tonic::async_trait]
@@ -145,7 +145,8 @@ impl Raft for Peer {
         let from = self.says.in_handshake;
         let envelope = Envelope { cluster: IDENTITY.cluster, from, to: IDENTITY.node, incarnation: 12 };
         let introduction = introduction_of_peer(self.url.get().map_or("", String::as_str));
-        Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, DiskWatermark::default())))
+        let response = wire::handshake_response_to_wire(envelope, introduction, DiskWatermark::default());
+        Ok(Response::new(v1::HandshakeResponse { protocol: self.says.protocol, ..response }))
     }
 
     /// It knows only itself and this node.
@@ -158,7 +159,12 @@ impl Raft for Peer {
         let members = [member(IDENTITY.node, "n1"), member(self.says.in_handshake, "n5")];
         let membership = Membership::first(&members).encode().expect("it is sound").into();
         let answer = v1::join_response::Answer::Joined.into();
-        Ok(Response::new(v1::JoinResponse { answer, membership, ..Default::default() }))
+        Ok(Response::new(v1::JoinResponse {
+            answer,
+            membership,
+            protocol: self.says.protocol,
+            ..Default::default()
+        }))
     }
 
     async fn status(

@@ -84,10 +84,8 @@ enum TransferError {
     File(#[from] DatabaseError),
     #[error("no connection: {}", wording::innermost(.0))]
     Connect(#[from] tonic::transport::Error),
-    #[error("it runs a version that takes no database files: upgrade it, or it will not catch up")]
-    OldVersion,
     #[error("{}", wording::of_status(.0))]
-    Status(Status),
+    Status(#[from] Status),
     #[error("the peer ended the stream")]
     Ended,
     #[error("nothing was acknowledged for {} s", PATIENCE.as_secs())]
@@ -102,12 +100,6 @@ enum TransferError {
     ActorGone(#[from] ActorGone),
 }
 
-impl From<Status> for TransferError {
-    fn from(status: Status) -> Self {
-        if status.code() == Code::Unimplemented { Self::OldVersion } else { Self::Status(status) }
-    }
-}
-
 impl TransferError {
     /// Whether the file may be damaged: it cannot be read, or the peer says that it received something else than a whole
     /// file.
@@ -116,7 +108,6 @@ impl TransferError {
             Self::File(_) => true,
             Self::Status(status) => status.code() == Code::DataLoss,
             Self::Connect(_)
-            | Self::OldVersion
             | Self::Ended
             | Self::Stalled
             | Self::OtherNode { .. }

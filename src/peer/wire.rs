@@ -15,12 +15,18 @@ use tonic::metadata::MetadataValue;
 use crate::proto::v1;
 
 mod forward;
-mod old_outcome;
 
 pub(super) use forward::{
-    forward_response_from_wire, forward_response_to_wire, forward_stream, forward_to_wire, is_took_no_more,
-    level_of, took_no_more,
+    forward_response_from_wire, forward_response_to_wire, forward_to_wire, is_took_no_more, took_no_more,
 };
+
+/// The version of the peer protocol. Raise it for a change that a feature level cannot make compatible.
+pub(super) const PROTOCOL: u32 = 1;
+
+/// Checks the protocol version in a handshake, a join request, or the response to one.
+pub(super) const fn check_protocol(theirs: u32) -> Result<(), Refusal> {
+    if theirs == PROTOCOL { Ok(()) } else { Err(Refusal::OtherProtocol { ours: PROTOCOL, theirs }) }
+}
 
 /// The envelope of a message. Every message carries it in fields of the same names.
 macro_rules! envelope {
@@ -83,6 +89,7 @@ pub(super) fn handshake_to_wire(
         is_search: false,
         url: String::new(),
         has_peer_tls,
+        protocol: PROTOCOL,
     }
 }
 
@@ -115,6 +122,7 @@ pub(super) fn handshake_response_to_wire(
         run_id,
         heard: Some(heard_to_wire(heard)),
         has_peer_tls,
+        protocol: PROTOCOL,
     }
 }
 
@@ -127,7 +135,6 @@ fn heard_to_wire(DiskWatermark { incarnation, term, acknowledged }: DiskWatermar
     }
 }
 
-/// Older versions do not send it.
 pub(super) fn heard_from_wire(heard: Option<v1::Heard>) -> DiskWatermark {
     let v1::Heard { incarnation, term, acknowledged_index, acknowledged_term } = heard.unwrap_or_default();
     let acknowledged = entry_id(acknowledged_term, acknowledged_index);
@@ -468,7 +475,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_cannot_lead_says_so_and_one_of_an_older_version_is_taken_to_be_able() {
+    fn a_node_that_cannot_lead_says_so() {
         let envelope =
             Envelope { cluster: ClusterId::new(1), from: NodeId::new(2), to: NodeId::new(3), incarnation: 0 };
         for can_lead in [true, false] {

@@ -141,22 +141,6 @@ async fn a_write_that_is_too_old_to_know_is_not_sent_in_vain() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_does_not_know_ids_yet_gets_a_write_without() {
-    let port = Port::open(Limits::default()).await;
-    port.script.refuse_ids();
-    client(&[port.address.to_string()]).set(set()).await.unwrap();
-    assert_eq!((ids(&port).len(), port.script.seen().len()), (1, 2));
-    let marked = v1::SetRequest { request_id: "mine".to_owned(), ..set() };
-    let options = Options {
-        endpoints: vec![port.address.to_string()],
-        command_timeout: Duration::from_millis(200),
-        ..Options::default()
-    };
-    let refused = Client::new(&options).unwrap().set(marked).await;
-    assert!(matches!(refused, Err(Error::Failed(_))), "who chose an id relies on it: {refused:?}");
-}
-
-#[tokio::test]
 async fn a_read_goes_on_to_an_endpoint_that_serves() {
     let port = Port::open(Limits::default()).await;
     let leaderless = Port::open(Limits::default()).await;

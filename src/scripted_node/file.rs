@@ -37,7 +37,6 @@ pub(crate) fn header_of(store: &Store) -> DatabaseHeader {
         state_hash: store.state_hash(),
         configuration: Membership::first(&[Member { id: NODE, name: "old".to_owned(), peer_urls }]),
         keys: store.len() as u64,
-        needed_level: store.needed_level(),
     }
 }
 

@@ -362,16 +362,8 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         max_segment_bytes: config.limits.max_segment_bytes,
         ..LogOptions::default()
     };
-    let examined = fresh.and_then(|fresh| fresh.examine(identity, options, database.last()));
-    let examined = examined.map_err(|error| damaged(directory.path(), &meta.name, &database, error))?;
-    if let Some(before) = directory.upgrade(new_incarnation())? {
-        info!(
-            before,
-            now = FORMAT_VERSION,
-            "took the data directory over: older programs refuse it from now on"
-        );
-    }
-    let (log, recovered) = examined.open()?;
+    let opened = fresh.and_then(|fresh| fresh.open(identity, options, database.last()));
+    let (log, recovered) = opened.map_err(|error| damaged(directory.path(), &meta.name, &database, error))?;
     directory.log_begun()?;
     if let Some(repair) = &recovered.repaired {
         warn!(

@@ -45,7 +45,7 @@ impl Nodes {
     /// Three nodes that serve.
     pub(crate) async fn three() -> Self {
         let nodes = Self::with(3, 3, &[]).await;
-        // Before that, the cluster refuses what an older member would not understand.
+        // Before that, the members cannot change, and the cluster keeps no tombstones.
         for node in &nodes.nodes {
             let begun = Instant::now();
             while !node.status().await.all_pinned {

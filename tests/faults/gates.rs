@@ -11,7 +11,8 @@ use crate::links::{Gate, Links};
 
 /// The first bytes from a node: a preface, an empty settings frame, and a data frame with its handshake.
 fn handshake(name: &str, id: u64) -> Vec<u8> {
-    let hello = HandshakeRequest { from: id, name: name.to_owned(), ..HandshakeRequest::default() };
+    let hello =
+        HandshakeRequest { from: id, name: name.to_owned(), protocol: 1, ..HandshakeRequest::default() };
     let hello = hello.encode_to_vec();
     let mut message = vec![0];
     message.extend(u32::try_from(hello.len()).expect("short").to_be_bytes());

@@ -163,7 +163,8 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
     }
 }
 
-/// A backup must restore in every later version, so never regenerate this one. It has no lease clock.
+/// A backup must restore in every later version, so never regenerate this one. It has no lease clock, and its header
+/// names feature levels of pre-release builds (10 and 13).
 const EARLY_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/backup-0.1.0/backup.db");
 
 /// The token of its user `admin`.
@@ -203,6 +204,9 @@ async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_r
         assert!(expected_ms.contains(&left_ms.parse::<u64>().expect("a number")), "{out}");
         assert_eq!(keys, key);
     }
+    // The backup's feature level does not carry over.
+    let status: serde_json::Value = serde_json::from_str(&output(&["status", "-w", "json"])).expect("JSON");
+    assert_eq!(status[0]["status"]["feature_level"], lograft_types::level::CURRENT, "{status}");
 }
 
 /// Runs the program with this file as its stdin.

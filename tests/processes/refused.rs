@@ -4,6 +4,7 @@
 //! The tests may run as root, for whom file modes are no obstacle: the unwritable paths here are unwritable
 //! for any user.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -72,6 +73,30 @@ async fn a_directory_of_a_newer_format() {
     fs::write(&meta, text).expect("writable");
     node.start();
     node.eventually_gets("ready", |_| true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_of_an_older_format() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    node.set("key", "value").await.expect("acknowledged");
+    node.terminate();
+    let meta = node.data_dir.join("meta.json");
+    let text = fs::read_to_string(&meta).expect("text");
+    let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+    stamped["format_version"] = 2.into();
+    fs::write(&meta, stamped.to_string()).expect("writable");
+    let files = || {
+        let paths =
+            fs::read_dir(&node.data_dir).expect("readable").map(|entry| entry.expect("an entry").path());
+        paths.map(|path| (fs::read(&path).expect("readable"), path)).collect::<BTreeSet<_>>()
+    };
+    let before = files();
+    let said = refused(&node.arguments());
+    for part in ["has format 2", "`lograft backup`", "`lograft restore`"] {
+        assert!(said.contains(part), "{said}");
+    }
+    assert!(files() == before, "the directory was changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -242,7 +242,7 @@ pub fn role(args: &RoleArgs) -> Result<(), Failure> {
             let quota = Some(quota).filter(|quota| *quota != v1::Resources::default());
             let name = name.clone();
             let role = v1::Role { name, keys, operator, observer, backup, lease, quota, used: None };
-            set_role(client, role)
+            change(client, Change::SetRole(role))
         }
         RoleVerb::List(args) => {
             output::print(&render::auth::roles(args.client.write_out, show(&args.client)?))
@@ -274,7 +274,7 @@ pub fn token(args: &TokenArgs) -> Result<(), Failure> {
             let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |life| life.as_secs()));
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
-                add_token(client, token)?;
+                request(client, Change::AddToken(token))?;
                 output::print(&format!("{secret}\n"))?;
                 if output::is_closed() {
                     say(
@@ -293,7 +293,7 @@ pub fn token(args: &TokenArgs) -> Result<(), Failure> {
             // Never into a file that others can read already, or over another token.
             let created = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
             let mut created = created.map_err(unwritable)?;
-            if let Err(failure) = add_token(client, token) {
+            if let Err(failure) = request(client, Change::AddToken(token)) {
                 // It is empty.
                 let _ = std::fs::remove_file(path);
                 return Err(failure);
@@ -319,34 +319,6 @@ fn show(args: &ClientArgs) -> Result<v1::ShowAuthResponse, Failure> {
 fn change(args: &ClientArgs, change: Change) -> Result<(), Failure> {
     let changed = request(args, change)?;
     output::print(&render::auth::changed(args.write_out, changed))
-}
-
-/// Sets a role. An older node knows no quota, and leaves it out.
-fn set_role(args: &ClientArgs, role: v1::Role) -> Result<(), Failure> {
-    let (name, quota) = (role.name.clone(), role.quota);
-    let changed = request(args, Change::SetRole(role))?;
-    let has_it = |known: &v1::Role| known.name == name && known.quota == quota;
-    if quota.is_some() && !show(args)?.roles.iter().any(has_it) {
-        let why = format!(
-            "the role {name} was set, but without its quota: this node is older: upgrade all members first, and set it again"
-        );
-        return Err(Failure::new(Code::Error, why));
-    }
-    output::print(&render::auth::changed(args.write_out, changed))
-}
-
-/// Adds a token. An older node knows no end of tokens, and makes one that is good for ever: that one is removed again.
-fn add_token(args: &ClientArgs, token: v1::Token) -> Result<(), Failure> {
-    let v1::Token { user, sha256, expires_in_s, .. } = token.clone();
-    request(args, Change::AddToken(token))?;
-    let ends = |known: &v1::Token| known.expires_s > 0 && sha256.starts_with(&known.sha256);
-    if expires_in_s == 0 || show(args)?.tokens.iter().any(ends) {
-        return Ok(());
-    }
-    request(args, Change::RemoveToken(v1::Token { user, sha256, ..Default::default() }))?;
-    let why =
-        "no token was made: this node is older, and its tokens do not expire: upgrade all members first";
-    Err(Failure::new(Code::Error, why))
 }
 
 fn request(args: &ClientArgs, change: Change) -> Result<v1::ChangeAuthResponse, Failure> {

@@ -129,12 +129,6 @@ async fn time_to_live(client: &Client, id: u64, keys: bool) -> Result<v1::TimeTo
     let mut whole = page(Bytes::new()).await?;
     while let Some(last) = whole.kvs.last().filter(|_| whole.more) {
         let next = page(Bytes::copy_from_slice(last.raw_key())).await?;
-        if next.kvs.first().is_some_and(|first| first.raw_key() <= last.raw_key()) {
-            say(
-                "the lease has more keys, but the node runs an older version, which tells only the first ones",
-            );
-            break;
-        }
         whole.kvs.extend(next.kvs);
         whole.more = next.more;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
 use super::endpoint::in_words;
-use super::{FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME, wording};
+use super::{FOUND_MOD_REVISION, OUTCOME, wording};
 
 /// The error of a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -79,11 +79,6 @@ impl Failure {
     /// Whether nobody will ever know more about the request.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Self::Status(status) if status.code() == Code::FailedPrecondition)
-    }
-
-    /// Whether some members do not understand the request yet.
-    pub(super) fn needs_upgrade(&self) -> bool {
-        matches!(self, Self::Status(status) if status.metadata().contains_key(NEEDS_UPGRADE))
     }
 
     /// Whether it arose on this side of the connection, so that the endpoint has to be named.

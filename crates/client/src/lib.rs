@@ -100,8 +100,6 @@ pub const FOUND_MOD_REVISION: &str = "lograft-found-mod-revision";
 /// The cluster that a request is meant for, as gRPC metadata and as an HTTP header. A node of another one refuses it,
 /// and names its own in the same metadata.
 pub const CLUSTER_ID: &str = "lograft-cluster-id";
-/// Metadata of a request that some members do not understand yet: its value is `true`.
-pub const NEEDS_UPGRADE: &str = "lograft-needs-upgrade";
 
 /// An endpoint that takes longer than this is slow: a healthy one responds in a tenth of it, and an election takes
 /// several times as long.

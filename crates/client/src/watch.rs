@@ -66,7 +66,7 @@ impl Watch {
                         continue;
                     }
                     self.cluster = cluster;
-                    go_on(&mut self.request, &response);
+                    self.request.position.clone_from(&response.position);
                     return Ok(response);
                 }
                 // The connection may be dead, or full of what other watches have not read.
@@ -97,14 +97,6 @@ impl Watch {
         (self.request.initial, self.request.from_revision) = (true, 0);
         Ok(())
     }
-}
-
-/// Makes the request go on after this response.
-fn go_on(request: &mut v1::WatchRequest, response: &v1::WatchResponse) {
-    request.position.clone_from(&response.position);
-    // An older node knows no positions.
-    request.initial = response.complete_revision == 0;
-    request.from_revision = if request.initial { 0 } else { response.complete_revision + 1 };
 }
 
 /// Asks one endpoint after another, until one serves the watch or the time is over.

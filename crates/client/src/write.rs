@@ -195,7 +195,6 @@ impl Client {
                     return Ok(answer);
                 }
                 Err(failure @ Failure::NotConnected(_)) => unsent.push((address, failure)),
-                Err(failure) if failure.needs_upgrade() && attempts.may_drop_id() => attempts.drop_id(),
                 Err(failure) => {
                     attempts.record(address, &failure)?;
                     self.leave(at);
@@ -261,20 +260,6 @@ impl<'a> Attempts<'a> {
     fn next_deadline(&self) -> Instant {
         let deadline = self.pauses.deadline;
         if self.is_repeatable { deadline.min(Instant::now() + self.patience) } else { deadline }
-    }
-
-    /// Whether neither the caller nor an earlier attempt relies on the id.
-    fn may_drop_id(&self) -> bool {
-        self.is_marked_here && self.unknown.is_none()
-    }
-
-    /// Some members do not know ids yet: then the write is sent once, as before they existed.
-    fn drop_id(&mut self) {
-        if let Some((id, issued)) = self.message.mark() {
-            id.clear();
-            *issued = 0;
-        }
-        (self.is_repeatable, self.is_marked_here) = (false, false);
     }
 
     /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.

@@ -65,7 +65,7 @@ pub struct ServerConfig {
     pub max_connections: Option<usize>,
     /// How many threads serve clients; 0: the node's own thread serves them. `None`: depends on the number of cores.
     pub client_threads: Option<usize>,
-    /// The feature level that the node announces. No flag sets it: a simulation lets a node pass for an older version.
+    /// The feature level that the node announces. No flag sets it: simulations raise it to test rolling upgrades.
     pub feature_level: u32,
     /// `None`: a cluster of one node.
     pub(super) initial_cluster: Option<InitialCluster>,

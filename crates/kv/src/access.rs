@@ -19,7 +19,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use lograft_types::level;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
 
@@ -283,13 +282,6 @@ impl Access {
         roles.filter_map(|role| self.roles.get(role))
     }
 
-    /// The feature level that a reader of it needs; 0 if that of the first version with rights is enough.
-    pub(crate) fn needed_level(&self) -> u32 {
-        let has_dates = |user: &User| user.tokens.values().any(|token| *token != Token::default());
-        let of_users = if self.users.values().any(has_dates) { level::RIGHTS } else { 0 };
-        self.roles.values().map(Role::needed_level).fold(of_users, u32::max)
-    }
-
     /// This with a change.
     ///
     /// # Errors
@@ -342,32 +334,6 @@ impl Role {
     pub(crate) fn writable(&self) -> Vec<KeyRange> {
         joined(prefixes(self.keys.iter().filter(|keys| keys.write)))
     }
-
-    /// The feature level that a reader of it needs; 0 if that of the first version with rights is enough.
-    fn needed_level(&self) -> u32 {
-        match self {
-            _ if !self.quota.is_nothing() => level::QUOTA,
-            Self { backup: true, .. } | Self { lease: true, .. } => level::RIGHTS,
-            _ => 0,
-        }
-    }
-}
-
-impl AccessChange {
-    /// The feature level that all members need; 0 if that of the first version with rights is enough.
-    pub fn needed_level(&self) -> u32 {
-        match self {
-            Self::AddToken { created_s, expires_s, .. } if *created_s > 0 || *expires_s > 0 => level::RIGHTS,
-            Self::SetRole { role, .. } => role.needed_level(),
-            Self::Enable
-            | Self::Disable
-            | Self::RemoveRole { .. }
-            | Self::SetUser { .. }
-            | Self::RemoveUser { .. }
-            | Self::AddToken { .. }
-            | Self::RemoveToken { .. } => 0,
-        }
-    }
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it")]
@@ -375,7 +341,7 @@ const fn is_zero(number: &u64) -> bool {
     *number == 0
 }
 
-/// Tokens as a list in the order of their SHA-256s. One without dates is only that, as in versions that knew no dates.
+/// Tokens as a list in the order of their SHA-256s. A token without dates is stored as its SHA-256 alone.
 mod stored_tokens {
     use std::collections::BTreeMap;
 

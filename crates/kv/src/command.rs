@@ -3,7 +3,7 @@
 //! The JSON encoding is in `json.rs`.
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision, level};
+use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
@@ -84,7 +84,7 @@ pub struct Once {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
 pub enum Signer {
-    /// A certificate, or a token without dates.
+    /// A client certificate.
     User(String),
     /// A token. They must still have it when the command is applied.
     Token {
@@ -129,23 +129,6 @@ impl Command {
             | Self::Access(_)
             | Self::Once(..)
             | Self::By(..) => None,
-        }
-    }
-
-    /// The feature level that every member must have for this command; 0: any.
-    pub fn needed_level(&self) -> u32 {
-        match self {
-            Self::Set { .. } | Self::Delete { .. } => 0,
-            Self::Txn(txn) if txn.has_leases() => level::LEASE,
-            Self::Txn(_) => level::TXN,
-            Self::Forget { .. } => level::WATCH,
-            Self::Grant { label: Some(_), .. } => level::RIGHTS,
-            Self::Grant { .. } | Self::Revoke { .. } | Self::Checkpoint(_) => level::LEASE,
-            Self::Once(_, command) => command.needed_level().max(level::LEASE),
-            Self::Access(change) => change.needed_level().max(level::ACCESS),
-            Self::By(Signer::User(_), command) => command.needed_level().max(level::ACCESS),
-            Self::By(Signer::Token { .. }, command) => command.needed_level().max(level::RIGHTS),
-            Self::Bump { .. } => level::RESTORE,
         }
     }
 

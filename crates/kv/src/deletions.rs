@@ -28,7 +28,7 @@ const LONG_KEY_BYTES: usize = 4 << 10;
 ///
 /// # Invariants
 /// - Every deletion after `forgotten` is here, unless its key exists again. None at or before it is.
-/// - Before `forgotten` is set, nothing is here: a cluster begins to remember once all its members can.
+/// - Before `forgotten` is set, nothing is here: a cluster begins to remember at its first configuration entry.
 /// - `hash_sum` and `size_bytes` are the sums over the lines that the store writes for this.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deletions {

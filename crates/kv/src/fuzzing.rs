@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lograft_types::{LogIndex, Revision, level};
+use lograft_types::{LogIndex, Revision};
 
 use super::store::model::Model;
 use super::{
@@ -22,11 +22,7 @@ pub fn command(bytes: &[u8]) -> &'static str {
     let mut watch = Watch::new(bytes.len());
     let mut model = Model::default();
     let mut reached = "no command";
-    for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
-        if number == bytes.len() % 4 {
-            store.set_feature_level(level::RIGHTS);
-            model.feature_level = level::RIGHTS;
-        }
+    for line in bytes.split(|byte| *byte == b'\n') {
         let before = (store.state_hash(), store.applied(), store.len());
         let index = LogIndex::new(before.1.get() + 1);
         let payload = match shorthand(line) {

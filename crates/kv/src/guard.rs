@@ -18,8 +18,6 @@ pub(crate) struct Guard {
     hash: u128,
     /// At most [`MAX_ACCESS_BYTES`], unless it is refused.
     size_bytes: u32,
-    /// See [`Access::needed_level`].
-    needed_level: u32,
     quotas: Arc<Quotas>,
 }
 
@@ -40,19 +38,14 @@ impl Guard {
         self.size_bytes as u64
     }
 
-    pub(crate) const fn needed_level(&self) -> u32 {
-        self.needed_level
-    }
-
     /// What its line says, if it has one: a store without any roles and users has none.
     pub(crate) fn line(&self) -> Option<&Access> {
         (*self.access != Access::default()).then_some(&*self.access)
     }
 
     pub(crate) fn new(access: Access) -> Self {
-        let needed_level = access.needed_level();
         let quotas = Arc::new(Quotas::of(&access));
-        let mut guard = Self { access: Arc::new(access), hash: 0, size_bytes: 0, needed_level, quotas };
+        let mut guard = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
         if let Some(access) = guard.line() {
             let (line, mut bytes): (BorrowedLine<'_>, _) = (Line::Access(access), Vec::new());
             line.append_to(&mut bytes);

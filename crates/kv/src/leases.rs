@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lograft_types::{LeaseId, Revision, level};
+use lograft_types::{LeaseId, Revision};
 use twox_hash::XxHash3_128;
 
 use crate::lease::{Checkpoint, Lease, RemainingTtl};
@@ -35,8 +35,6 @@ pub(crate) struct Leases {
     attached: OrderedMap<()>,
     /// How many leases each owner has; nobody has none here.
     owners: Arc<BTreeMap<u64, u64>>,
-    /// How many leases have a label.
-    labelled: usize,
     /// See [`Store::lease_clock_ms`](crate::Store::lease_clock_ms).
     clock_ms: u64,
     hash_sum: u128,
@@ -78,15 +76,6 @@ impl Leases {
 
     pub(crate) const fn len(&self) -> usize {
         self.by_id.len()
-    }
-
-    /// The feature level that a reader of their lines needs; 0 if that of the first version with leases is enough.
-    pub(crate) fn needed_level(&self) -> u32 {
-        match self {
-            Self { labelled: 1.., .. } => level::RIGHTS,
-            _ if !self.owners.is_empty() => level::OWNER,
-            _ => 0,
-        }
     }
 
     /// How many leases an owner has.
@@ -153,7 +142,6 @@ impl Leases {
         if lease.owner != 0 {
             *Arc::make_mut(&mut self.owners).entry(lease.owner).or_default() += 1;
         }
-        self.labelled += usize::from(lease.label.is_some());
         self.hash_sum = self.hash_sum.wrapping_add(lease_hash(id, &lease));
         self.size_bytes += lease_line_bytes(id, &lease);
         self.by_id.insert(&id.get().to_be_bytes(), LeaseRecord { lease, keys });
@@ -174,7 +162,6 @@ impl Leases {
                 leases.remove();
             }
         }
-        self.labelled -= usize::from(lease.label.is_some());
         self.hash_sum = self.hash_sum.wrapping_sub(lease_hash(id, &lease));
         self.size_bytes -= lease_line_bytes(id, &lease);
         keys

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lograft_types::{LogIndex, Revision, level};
+use lograft_types::{LogIndex, Revision};
 use shares::Shares;
 use twox_hash::{XxHash3_64, XxHash3_128};
 
@@ -196,11 +196,6 @@ impl Requests {
         self.forgotten.iter().map(|(user, revision)| (*user, *revision))
     }
 
-    /// The feature level that a reader of its lines needs, or 0.
-    pub(crate) fn needed_level(&self) -> u32 {
-        if self.forgotten().any(|(user, _)| user != ANYBODY) { level::REQUEST_AGES } else { 0 }
-    }
-
     pub(crate) const fn len(&self) -> usize {
         self.len
     }
@@ -233,14 +228,7 @@ impl Requests {
     }
 
     /// A request was carried out that may come again.
-    pub(crate) fn remember(
-        &mut self,
-        id: &str,
-        index: LogIndex,
-        digest: u64,
-        outcome: &Outcome,
-        feature_level: u32,
-    ) {
+    pub(crate) fn remember(&mut self, id: &str, index: LogIndex, digest: u64, outcome: &Outcome) {
         let effect = match &outcome.effect {
             // Most requests are of this kind, and take no memory for it.
             Effect::Set { .. } => None,
@@ -253,9 +241,7 @@ impl Requests {
             revision: outcome.revision,
             effect: effect.map(Box::new),
         });
-        while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES)
-            && self.forget_oldest(feature_level)
-        {}
+        while (self.len > MAX_REQUESTS || self.size_bytes > MAX_REQUESTS_BYTES) && self.forget_oldest() {}
     }
 
     /// Adds what a line says, or what was just done: it is newer than all others. Returns whether its id is new.
@@ -295,15 +281,11 @@ impl Requests {
     }
 
     /// Forgets what is not spared of the oldest block that has such requests, unless that is the newest block.
-    fn forget_oldest(&mut self, feature_level: u32) -> bool {
-        let has_shares = feature_level >= level::REQUEST_SHARES;
-        let first = || self.after(LogIndex::ZERO).next().map(RequestRecord::block);
-        let Some(block) = (if has_shares { self.shares.oldest_beyond() } else { first() }) else {
-            return false;
-        };
+    fn forget_oldest(&mut self) -> bool {
+        let Some(block) = self.shares.oldest_beyond() else { return false };
         let Some(oldest) = self.blocks.remove(&block.to_be_bytes()) else { return false };
         let (spared, gone): (Vec<_>, Vec<_>) =
-            oldest.iter().partition(|done| has_shares && self.shares.is_within(done.user()));
+            oldest.iter().partition(|done| self.shares.is_within(done.user()));
         if !spared.is_empty() {
             self.blocks.insert(&block.to_be_bytes(), spared.into_iter().cloned().collect());
         }
@@ -313,9 +295,7 @@ impl Requests {
             Arc::make_mut(&mut self.shares).remove(hash.1, block, bytes);
             self.by_id().remove(&hash);
         }
-        let owner =
-            |done: &RequestRecord| if feature_level >= level::REQUEST_AGES { done.user() } else { ANYBODY };
-        let newest: BTreeMap<_, _> = gone.iter().map(|done| (owner(done), done.revision)).collect();
+        let newest: BTreeMap<_, _> = gone.iter().map(|done| (done.user(), done.revision)).collect();
         for (user, through) in newest {
             self.set_forgotten(user, through);
         }

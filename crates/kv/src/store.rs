@@ -56,8 +56,6 @@ pub struct Store {
     changes: Vec<Change>,
     /// How many keys the last command has looked at in ranges.
     touched_keys: usize,
-    /// See [`Store::set_feature_level`]. It is no part of the state: the configuration has it.
-    feature_level: u32,
     applied: LogIndex,
     revision: Revision,
     hash_sum: u128,
@@ -150,7 +148,6 @@ impl Store {
             guard: Guard::default(),
             changes: Vec::new(),
             touched_keys: 0,
-            feature_level: 0,
             applied: LogIndex::ZERO,
             revision: Revision::EMPTY_STORE,
             hash_sum: 0,
@@ -168,17 +165,6 @@ impl Store {
     #[must_use]
     pub fn emptied(&self) -> Self {
         Self { map: OrderedMap::default(), ..self.clone() }
-    }
-
-    /// Says which feature level is in force for the next entry. What a command does depends on it, so all nodes must do this
-    /// alike, by the configuration at that entry: a new store knows no level.
-    pub const fn set_feature_level(&mut self, level: u32) {
-        self.feature_level = level;
-    }
-
-    /// See [`Self::set_feature_level`].
-    pub const fn feature_level(&self) -> u32 {
-        self.feature_level
     }
 
     #[cfg(test)]

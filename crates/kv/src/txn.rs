@@ -175,17 +175,6 @@ impl Txn {
             })
     }
 
-    /// Whether it names a lease, or keeps what a key has.
-    pub fn has_leases(&self) -> bool {
-        let compares = self.compare.iter().any(|compare| matches!(compare.operand, Operand::Lease(_)));
-        let operations = self.operations().any(|operation| match operation {
-            Op::Set { value, lease, .. } => value.is_none() || *lease != Attachment::None,
-            Op::Txn(txn) => txn.has_leases(),
-            _ => false,
-        });
-        self.if_lease.is_some() || compares || operations
-    }
-
     /// The most bytes that it returns if no key or value is longer than this.
     pub fn max_returned_bytes(&self, longest: usize) -> usize {
         let (pairs, lists) = self.asked_bytes(longest);

@@ -12,11 +12,10 @@ use std::panic::AssertUnwindSafe;
 use lograft_kv::{Change, Outcome, RequestMark, Store};
 use lograft_raft::Raft;
 use lograft_storage::database::SnapshotId;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, level, mark};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, mark};
 
 use crate::cache::EntryCache;
 use crate::halt::HaltReason;
-use crate::memberships::Memberships;
 
 /// The keys of so many entries are fetched from memory together.
 ///
@@ -260,7 +259,6 @@ impl Applier {
         &mut self,
         entry: &Entry,
         raft: &Raft,
-        memberships: &Memberships,
         long_entry_keys: usize,
     ) -> Result<Progress, HaltReason> {
         let index = entry.id.index;
@@ -269,9 +267,6 @@ impl Applier {
             let why = format!("entry {} was found in its place", entry.id);
             return Err(HaltReason::UnreadableLog { first: self.store.applied().next(), why });
         }
-        // What a command does may depend on it, also on another thread. It is the same for this entry on every node.
-        let feature_level = memberships.at(index).feature_level;
-        self.store.set_feature_level(feature_level);
         match entry.kind {
             EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
                 mark!(LongEntryApart);
@@ -291,9 +286,7 @@ impl Applier {
             EntryKind::Configuration => {
                 self.store.skip(index);
                 // At the same entry on every node: this is a part of the replicated state.
-                if feature_level >= level::WATCH {
-                    self.store.remember_deletions();
-                }
+                self.store.remember_deletions();
             }
         }
         Ok(Progress::Skipped)

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use lograft_raft::Configuration;
-use lograft_types::{EntryId, LogIndex, NodeId, level};
+use lograft_types::{EntryId, LogIndex, NodeId};
 
 use crate::cluster_view::ClusterView;
 use crate::pending::WaiterId;
@@ -105,8 +105,7 @@ impl DiskProbes {
 
 /// On a leader: judges a joint configuration. `probe`: the latest one since the change is wanted.
 fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
-    // Older members know no command that changes nothing.
-    if next.outgoing() == Some(next.incoming()) || view.latest().feature_level < level::WATCH {
+    if next.outgoing() == Some(next.incoming()) {
         return ProbeResult::Passed;
     }
     let Some(probe) = probe.filter(|probe| probe.entry.term == view.raft.term()) else {

@@ -4,17 +4,41 @@
 //! announced the higher one, even if some are down now. From then on, members with a lower level are refused.
 
 use lograft_kv::Command;
+use lograft_types::level;
 
 use crate::cluster_view::ClusterView;
 use crate::request::RequestError;
+
+/// In tests, a Set of this key stands for a command of the next feature level.
+#[cfg(test)]
+pub(crate) const NEXT_LEVEL_KEY: &str = "next-level";
+
+/// The feature level that the cluster needs for this command.
+fn needed_level(command: &Command) -> u32 {
+    match command {
+        #[cfg(test)]
+        Command::Set { key, .. } if key == NEXT_LEVEL_KEY => level::CURRENT + 1,
+        Command::Once(_, command) | Command::By(_, command) => needed_level(command),
+        Command::Set { .. }
+        | Command::Delete { .. }
+        | Command::Txn(_)
+        | Command::Forget { .. }
+        | Command::Bump { .. }
+        | Command::Grant { .. }
+        | Command::Revoke { .. }
+        | Command::Checkpoint(_)
+        | Command::Access(_) => level::BASE,
+    }
+}
 
 /// Whether the cluster takes this command. A new kind of command needs every member to understand it.
 ///
 /// # Errors
 /// [`RequestError::NotUnderstood`].
 pub(crate) fn check_level(view: ClusterView<'_>, command: &Command) -> Result<(), RequestError> {
-    let needed = command.needed_level();
-    if needed == 0 {
+    let needed = needed_level(command);
+    // A new cluster accepts these before its first configuration records a level.
+    if needed == level::BASE {
         return Ok(());
     }
     let committed = view.committed();

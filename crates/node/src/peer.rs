@@ -179,6 +179,18 @@ pub enum Refusal {
         /// What the cluster uses.
         needed: u32,
     },
+    /// Its sender speaks another version of the peer protocol.
+    #[error(
+        "refused: peer protocols {ours} and {theirs} are incompatible, so these versions of lograft cannot share a cluster. To \
+         move the data, run `lograft backup` against the old cluster, stop it, and restore that file into an empty directory \
+         on every member with the new version's `lograft restore`"
+    )]
+    OtherProtocol {
+        /// This node's protocol version.
+        ours: u32,
+        /// The sender's.
+        theirs: u32,
+    },
     /// Another process with the same data directory is alive.
     #[error(
         "refused: two processes run as {name} with copies of one data directory, and the cluster goes on with the other one: \

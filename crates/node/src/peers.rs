@@ -47,17 +47,17 @@ pub struct Introduction {
     pub name: String,
     /// The URLs at which clients reach it.
     pub client_urls: Vec<String>,
-    /// The URLs at which its peers reach it; empty in older versions.
+    /// The URLs at which its peers reach it.
     pub peer_urls: Vec<String>,
     /// Its feature level.
     pub feature_level: u32,
-    /// The incarnation of its data directory; 0 in older versions.
+    /// The incarnation of its data directory.
     pub incarnation: u64,
     /// The index of the configuration entry that added it; 0 for a first member.
     pub added_index: LogIndex,
-    /// Identifies its process: drawn at its start, never 0. Older versions send 0.
+    /// Identifies its process: drawn at its start, never 0.
     pub run_id: u64,
-    /// It has certificates for its peers, whether it uses them or not. Older versions do not say so.
+    /// It has certificates for its peers, whether it uses them or not.
     pub has_peer_tls: bool,
 }
 
@@ -70,7 +70,7 @@ impl Introduction {
     /// A process stays where it is, and its handshakes on two connections can overtake each other: what it has said
     /// earlier still holds.
     fn keep_urls_of(&mut self, earlier: &Self) {
-        if self.run_id != 0 && self.process() == earlier.process() {
+        if self.process() == earlier.process() {
             for url in &earlier.peer_urls {
                 if self.peer_urls.len() < MAX_PEER_URLS && !self.peer_urls.contains(url) {
                     self.peer_urls.push(url.clone());
@@ -91,17 +91,16 @@ impl Introduction {
 /// A process that runs a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Process {
-    /// The incarnation of its data directory; 0 in older versions.
+    /// The incarnation of its data directory.
     pub incarnation: u64,
     /// See [`Introduction::run_id`].
     pub run_id: u64,
 }
 
 impl Process {
-    /// Whether this is another process with the same data directory. Nobody knows that of older versions.
+    /// Whether this is another process with the same data directory.
     fn is_copy_of(self, other: Self) -> bool {
-        let is_known = self.run_id != 0 && other.run_id != 0;
-        is_known && self.run_id != other.run_id && self.incarnation == other.incarnation
+        self.run_id != other.run_id && self.incarnation == other.incarnation
     }
 }
 

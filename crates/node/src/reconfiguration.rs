@@ -3,15 +3,15 @@
 //! A request becomes a joint configuration if this node leads and the core allows it. It is answered once the final
 //! configuration has been applied: from then on, nothing depends on the removed members.
 //!
-//! The leader appends the first configuration of a cluster only after every member has said that it understands such
-//! entries. Until then, the members cannot change.
+//! The leader appends the first configuration of a cluster only once it knows every member's incarnation and
+//! feature level. Until then, the members cannot change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::Command;
 use lograft_raft::ChangeRefusal;
 use lograft_types::{
-    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, level, mark,
+    ConfiguredMember, LogIndex, MAX_MEMBERS, MemberChange, Membership, NodeId, Revision, Term, mark,
 };
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
@@ -112,11 +112,9 @@ impl Reconfiguration {
     }
 
     fn must_raise_revision(&self, view: ClusterView<'_>) -> bool {
-        let members = view.latest();
         view.config.is_restored
-            && members.index == LogIndex::ZERO
+            && view.latest().index == LogIndex::ZERO
             && self.raised_in != Some(view.raft.term())
-            && members.members.iter().all(|member| view.level_of(member) >= level::RESTORE)
     }
 
     /// Decides what to do about these changes.
@@ -344,8 +342,7 @@ impl Reconfiguration {
     }
 }
 
-/// The first members with what they have said about themselves. `None` until all have said that they understand
-/// configurations.
+/// The first members with what they have said about themselves. `None` until that is known of all.
 fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership> {
     let mut membership = Membership { index, ..view.latest().clone() };
     for member in &mut membership.members {
@@ -358,10 +355,6 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
             // It has said so before the cluster began.
             None if member.incarnation != 0 => {}
             None => return None,
-        }
-        if member.feature_level < level::MEMBERSHIP {
-            mark!(OlderMemberAwaited);
-            return None;
         }
     }
     let lowest = membership.members.iter().map(|member| member.feature_level).min();
@@ -502,11 +495,10 @@ fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
         }
         ChangeRefusal::UnderWay { index: LogIndex::ZERO } => {
             let members = view.latest().members.iter();
-            let silent = members.filter(|member| view.level_of(member) < level::MEMBERSHIP);
+            let silent = members.filter(|member| view.level_of(member) == 0);
             let names: Vec<_> = silent.map(|member| &*member.name).collect();
             format!(
-                "the first configuration is not in the log yet: every member must have run this version once; start \
-                 or upgrade {}",
+                "the first configuration is not in the log yet: every member must have run once; start {}",
                 names.join(", ")
             )
         }

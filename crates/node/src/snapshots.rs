@@ -23,7 +23,7 @@ use lograft_kv::{Store, StoreLines};
 use lograft_raft::Raft;
 use lograft_storage::database::{DatabaseHeader, SnapshotId};
 use lograft_storage::record_size_bytes;
-use lograft_types::{Entry, EntryId, LogIndex, NodeId, Term, level, mark};
+use lograft_types::{Entry, EntryId, LogIndex, NodeId, Term, mark};
 use tracing::{error, info, warn};
 
 use crate::applier::Applier;
@@ -54,8 +54,8 @@ const RETRY_MS: u64 = 10_000;
 const MIN_TRANSFER_BYTES_PER_S: u64 = 64 << 20;
 /// A transfer is this many times faster than the log grows, or its peer would never catch up.
 const TRANSFER_SPEEDUP: u64 = 4;
-/// The log holds at most this many bytes of entries for running transfers and for peers below [`level::INSTALL`], or as
-/// many as the state has if that is more.
+/// The log holds at most this many bytes of entries for running transfers, or as many as
+/// the state has if that is more.
 const MAX_HELD_BYTES: u64 = 1 << 30;
 
 /// A database file to be written.
@@ -476,16 +476,10 @@ impl Snapshots {
             progress.is_some_and(|(index, state)| state != "snapshot" && index < older)
         });
         let caught_up_to = |id: &NodeId| raft.progress(*id).map_or(LogIndex::ZERO, |(index, _)| index);
-        let is_old = |id: &NodeId| {
-            view.peers.introduction(*id).is_some_and(|said| said.feature_level < level::INSTALL)
-        };
-        // A follower may lead next, but does not know how much of the log an old member has. It assumes nothing.
-        let members = raft.configuration().members();
-        let of_old = members.iter().filter(|id| is_old(id)).map(caught_up_to);
         let of_files = self.catching_up.iter().map(caught_up_to);
         let sent = self.transfers.values().map(|(_, index)| *index);
         // Gives up only the peers that are too far behind.
-        let held = sent.chain(of_old).chain(of_files);
+        let held = sent.chain(of_files);
         held.filter(|index| raft.log_bytes_after(*index) <= max_bytes).min()
     }
 
@@ -622,6 +616,5 @@ pub(crate) fn database_header(view: ClusterView<'_>, store: &Store) -> DatabaseH
         state_hash: store.state_hash(),
         configuration: view.memberships.at(index).clone(),
         keys: store.len() as u64,
-        needed_level: store.needed_level(),
     }
 }

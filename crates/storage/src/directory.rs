@@ -42,7 +42,7 @@ const MAX_META_BYTES: usize = 1 << 20;
 /// What the directory says about its node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Meta {
-    /// The version of the directory's format: [`FORMAT_VERSION`] in new ones.
+    /// The version of the directory's format: [`FORMAT_VERSION`].
     pub format_version: u32,
     /// The cluster.
     pub cluster_id: ClusterId,
@@ -50,11 +50,9 @@ pub struct Meta {
     pub node_id: NodeId,
     /// The node's name.
     pub name: String,
-    /// The random number that identifies this directory: drawn when it is made, never 0. It is 0 in format 1.
-    #[serde(default)]
+    /// The random number that identifies this directory: drawn when it is made, never 0.
     pub incarnation: u64,
     /// What the node is in its cluster.
-    #[serde(default)]
     pub standing: Standing,
     /// The index of the configuration entry that added the node; 0 for a first member.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -62,7 +60,7 @@ pub struct Meta {
     /// The members as configured at the first start. For a node that has joined: the others, as it was told then.
     pub members: Vec<Member>,
     /// What the first members have told each other before the cluster began: no other data directory can take the place of
-    /// one of theirs. For a node that has joined: those of the others, as it was told then. Empty in older versions.
+    /// one of theirs. For a node that has joined: those of the others, as it was told then.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub founders: Vec<Founder>,
     /// The node has begun its log, and may have promised something in it: without the log, the directory is worthless.
@@ -90,7 +88,7 @@ pub struct Meta {
 }
 
 /// What a node is in its cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
     /// It asks the members that it was given whether they know it. Its cluster and its id are 0 until it learns them.
@@ -98,7 +96,6 @@ pub enum Standing {
     /// One of the first members of a restored cluster. It asks the others whether the cluster may begin.
     Restored,
     /// A member.
-    #[default]
     Member,
     /// It founded a cluster by itself at the address of another cluster's member.
     Displaced,
@@ -213,6 +210,18 @@ pub enum DirectoryError {
         /// The newest that this program knows.
         known: u32,
     },
+    /// It has a format that this version no longer reads.
+    #[error(
+        "data directory {path} has format {found}, and this version reads only format {FORMAT_VERSION}; it was not changed. To \
+         move the data, start the cluster with the version that wrote it, run `lograft backup`, and restore that file into \
+         an empty directory on every member with this version's `lograft restore`"
+    )]
+    OlderFormat {
+        /// The directory.
+        path: PathBuf,
+        /// Its format.
+        found: u64,
+    },
     /// Its meta file cannot be read.
     #[error("{path} is damaged ({reason}): {RESTORE_META}")]
     BrokenMeta {
@@ -260,6 +269,8 @@ impl Directory {
     pub fn open(path: &Path) -> Result<Self, DirectoryError> {
         Self::make(path)?;
         check_content(path)?;
+        // Before the lock file is created, so that a directory of another format is not changed.
+        read_meta(path)?;
         let directory = Self::open_for_writing(path)?;
         // Others are about to learn of this directory: from now on, no restore may begin anew here.
         let mark = path.join(RESTORE_FILE);
@@ -452,25 +463,6 @@ impl Directory {
         }
     }
 
-    /// Upgrades a directory of an older format: from now on older programs refuse it. Call this after everything of
-    /// the old format was read, and before anything of the new one is written. Returns the older version, or `None`
-    /// if there is nothing to do.
-    ///
-    /// # Errors
-    /// Any I/O error: the directory still has its old format.
-    ///
-    /// # Panics
-    /// If the directory has no owner yet.
-    pub fn upgrade(&mut self, incarnation: u64) -> Result<Option<u32>, DirectoryError> {
-        let meta = self.meta.clone().expect("a directory with an owner");
-        let before = meta.format_version;
-        if before == FORMAT_VERSION {
-            return Ok(None);
-        }
-        self.write_meta(Meta { format_version: FORMAT_VERSION, incarnation, ..meta })?;
-        Ok(Some(before))
-    }
-
     fn write_meta(&mut self, meta: Meta) -> Result<(), DirectoryError> {
         let path = self.path.join(META_FILE);
         let write = serde_json::to_vec_pretty(&meta)
@@ -525,8 +517,8 @@ fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
     }
 }
 
-/// Adds the checksum of all that comes before it, as the last field. Older versions ignore it.
-fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
+/// Adds the checksum of all that comes before it, as the last field.
+pub(super) fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
     let end = b"\n}";
     assert!(json.ends_with(end), "an object on several lines");
     json.truncate(json.len() - end.len());
@@ -536,10 +528,10 @@ fn with_checksum(mut json: Vec<u8>) -> Vec<u8> {
     json
 }
 
-/// Whether the bytes are those that were written, as far as they have a checksum.
+/// Whether the bytes are those that were written.
 fn is_whole(json: &[u8]) -> bool {
     let field = CHECKSUM_FIELD.as_bytes();
-    let Some(at) = json.windows(field.len()).rposition(|window| window == field) else { return true };
+    let Some(at) = json.windows(field.len()).rposition(|window| window == field) else { return false };
     let (content, rest) = (&json[..at], &json[at + field.len()..]);
     rest == format!("{}\n}}\n", crc32c::crc32c(content)).as_bytes()
 }
@@ -547,7 +539,7 @@ fn is_whole(json: &[u8]) -> bool {
 /// Parses the bytes of the meta file in `dir`.
 pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryError> {
     let broken = |reason: String| DirectoryError::BrokenMeta { path: dir.join(META_FILE), reason };
-    // Check the version first: a newer format may have another shape.
+    // Check the version first: another format may have another shape.
     let json: serde_json::Value = serde_json::from_slice(bytes).map_err(|error| broken(error.to_string()))?;
     let version = json.get("format_version").and_then(serde_json::Value::as_u64);
     match version {
@@ -557,18 +549,20 @@ pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryErro
             return Err(DirectoryError::NewerFormat { path, found, known: FORMAT_VERSION });
         }
         Some(0) => return Err(broken("its format_version is 0".to_owned())),
+        Some(found) if found < u64::from(FORMAT_VERSION) => {
+            return Err(DirectoryError::OlderFormat { path: dir.to_owned(), found });
+        }
         Some(_) => {}
     }
     if !is_whole(bytes) {
         return Err(broken("its checksum does not fit".to_owned()));
     }
     let meta: Meta = serde_json::from_value(json).map_err(|error| broken(error.to_string()))?;
-    let has_incarnation = meta.incarnation != 0;
     if (meta.standing == Standing::Joining) != (meta.node_id == NodeId::new(0)) {
         return Err(broken(format!("node {} with standing {:?}", meta.node_id, meta.standing)));
     }
-    if has_incarnation != (meta.format_version >= 2) {
-        return Err(broken(format!("format {} with incarnation {}", meta.format_version, meta.incarnation)));
+    if meta.incarnation == 0 {
+        return Err(broken("its incarnation is 0".to_owned()));
     }
     Ok(meta)
 }

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use super::directory::{DirectoryError, parse_meta};
+use super::directory::{DirectoryError, parse_meta, with_checksum};
 use super::record::{
     ALIGNMENT, HEADER_BYTES, Record, RecordKind, RecordRead, SegmentStart, decode_hard_state,
     encode_committed, encode_vote,
@@ -160,13 +160,16 @@ fn judge(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
 
 /// The file that says which node owns a data directory.
 pub fn meta(bytes: &[u8]) -> &'static str {
-    match parse_meta(dir(), bytes) {
+    // A fuzzer does not guess checksums.
+    let bytes = if bytes.ends_with(b"\n}") { with_checksum(bytes.to_vec()) } else { bytes.to_vec() };
+    match parse_meta(dir(), &bytes) {
         Ok(meta) => {
-            let json = serde_json::to_vec_pretty(&meta).expect("a meta file is JSON");
+            let json = with_checksum(serde_json::to_vec_pretty(&meta).expect("a meta file is JSON"));
             assert_eq!(parse_meta(dir(), &json).expect("what was written is read"), meta);
             "meta"
         }
         Err(DirectoryError::NewerFormat { .. }) => "newer format",
+        Err(DirectoryError::OlderFormat { .. }) => "older format",
         Err(error @ DirectoryError::BrokenMeta { .. }) => {
             assert!(!error.to_string().contains('\n'), "one line: {error}");
             "broken"

@@ -34,7 +34,7 @@ mod writer;
 
 pub use directory::{Directory, DirectoryError, Meta, Standing};
 pub use error::{LogError, ReadError};
-pub use log::{Credit, ExaminedLog, FreshLog, Log, LogOptions, RecoveredLog, Removal};
+pub use log::{Credit, FreshLog, Log, LogOptions, RecoveredLog, Removal};
 pub use lograft_os::{HostOs, Os, RealOs};
 pub use reader::LogReader;
 pub use record::{RecordKind, record_size_bytes};

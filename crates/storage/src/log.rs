@@ -47,7 +47,7 @@ mod compact;
 mod open;
 
 pub use compact::Removal;
-pub use open::{ExaminedLog, FreshLog};
+pub use open::FreshLog;
 
 use compact::Removable;
 

@@ -182,8 +182,6 @@ fn checksum(bytes: &[u8], seed: u32) -> u32 {
 
 /// The payload of a segment's first record: the state of the log where the segment begins, so that neither a vote nor
 /// what is committed is lost when older segments are removed.
-///
-/// Format 1 stored the log start in the place of the commit index. It was 0 in every log that was ever written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentStart {
     /// The segment before; 0 if there was none.
@@ -227,11 +225,8 @@ pub(super) fn encode_committed(committed: LogIndex) -> [u8; MARKER_PAYLOAD_BYTES
     committed.get().to_le_bytes()
 }
 
-/// The commit index in a sync marker. Markers of format 1 have none.
+/// The commit index in a sync marker.
 pub(super) fn decode_committed(record: &Record<'_>) -> Option<LogIndex> {
-    if record.payload.is_empty() {
-        return Some(LogIndex::ZERO);
-    }
     let bytes: [u8; MARKER_PAYLOAD_BYTES] = record.payload.try_into().ok()?;
     Some(LogIndex::new(u64::from_le_bytes(bytes)))
 }

@@ -13,8 +13,8 @@ use super::record::{u32_at, u64_at};
 
 /// The offset of a segment's first record.
 pub(super) const FIRST_RECORD: u64 = PAGE_BYTES as u64;
-/// The version of the format that this program writes. It reads all up to this one.
-pub const FORMAT_VERSION: u32 = 2;
+/// The version of the data directory's format. This program reads and writes no other.
+pub const FORMAT_VERSION: u32 = 3;
 /// The largest segment: offsets have 32 bits in memory, and a reader may have to hold a whole segment.
 pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
 
@@ -75,8 +75,9 @@ impl SegmentHeader {
             return Err(HeaderDefect::Broken);
         }
         match u32_at(bytes, 8) {
-            1..=FORMAT_VERSION => {}
-            0 => return Err(HeaderDefect::Broken),
+            FORMAT_VERSION => {}
+            // A directory of an older format is refused before its segments are read.
+            ..FORMAT_VERSION => return Err(HeaderDefect::Broken),
             newer => return Err(HeaderDefect::Newer(newer)),
         }
         Ok(Self {

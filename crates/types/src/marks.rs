@@ -70,7 +70,6 @@ marks! {
     LeaderRetired: "a leader has no vote any more, and gives way",
     LeaderToGo: "a leader that is to go hands over before the change begins",
     PromotedByItself: "a member gets its vote because it has caught up, and nobody asked",
-    OlderMemberAwaited: "the first configuration waits for a member that would not understand it",
     JoinerStarted: "a node that was added starts for the first time",
     OtherDirectory: "a message is refused because it comes from another data directory than the member's",
     DirectoryOutdated: "a node stops because a peer has heard what its disk has forgotten",

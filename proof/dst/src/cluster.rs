@@ -239,7 +239,9 @@ impl Cluster {
         let (name, address) = (format!("n{number}"), address(self.network, 0, number));
         let machine = self.simulation.add_machine(&name, address);
         self.simulation.network().add_node(dns_name(&name), address);
-        let (flags, peer_port, feature_level) = (BTreeMap::new(), PEER_PORT, level::CURRENT);
+        let (flags, peer_port) = (BTreeMap::new(), PEER_PORT);
+        // A node that is added after an upgrade runs the new version.
+        let feature_level = self.nodes.last().map_or(level::CURRENT, |node| node.feature_level);
         self.nodes.push(Node {
             name,
             machine,

@@ -14,7 +14,6 @@ use lograft::client::v1;
 use lograft::client::v1::member_change::Change;
 use lograft_fuzzing::chance::Chance;
 use lograft_node::Status;
-use lograft_types::level;
 
 use crate::cluster::{Cluster, End};
 use crate::faults::{Fault, START_CHANGES};
@@ -39,14 +38,12 @@ struct Life<'a> {
 /// What must never happen, happened.
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     let founders = chance.pick(&[1, 3, 3, 3, 5]);
-    let feature_level =
-        if chance.percent(70) { level::CURRENT } else { chance.pick(&[level::RESTORE, level::CURRENT - 1]) };
+    let is_upgraded = chance.percent(30);
     let nodes: Vec<usize> = (0..founders).map(|_| cluster.add_node()).collect();
     if founders > 1 {
         cluster.list_members(&nodes);
     }
     for node in nodes {
-        cluster.nodes[node].feature_level = feature_level;
         cut_first_start(cluster, node, chance);
         cluster.start_after(node, Duration::from_millis(chance.below(1_500)));
     }
@@ -57,7 +54,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         life.grow(false)?;
         life.grow(false)?;
     }
-    if feature_level < level::CURRENT {
+    if is_upgraded {
         life.upgrade()?;
     }
     if founders == 1 {

@@ -157,7 +157,6 @@ fn smaller_than(scenario: &Scenario) -> Vec<Change> {
     }
     changes.push(Box::new(|scenario| scenario.spare_machines = 0));
     changes.push(Box::new(|scenario| scenario.spare_machines = scenario.spare_machines.min(1)));
-    changes.push(Box::new(|scenario| scenario.old_version_us = 0));
     changes.push(Box::new(|scenario| scenario.request_burst = 1));
     changes.push(Box::new(|scenario| scenario.keys = 1));
     changes.push(Box::new(|scenario| scenario.value_bytes = 0));

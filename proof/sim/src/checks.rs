@@ -373,8 +373,6 @@ impl Checks {
             self.model.apply(index, &command);
         }
         if entry.kind == EntryKind::Configuration {
-            let membership = Membership::decode(&entry.payload);
-            self.model.configure(&membership.map_err(|error| Violation::new(error.to_string()))?);
             self.pins_are_true(entry.id)?;
         }
         self.committed.push(Committed { entry: entry.clone(), said_in: term });

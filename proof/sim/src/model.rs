@@ -12,7 +12,7 @@ use lograft_kv::{
     Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Signer, Sort, Txn, TxnEffect,
     VersionedValue,
 };
-use lograft_types::{LeaseId, LogIndex, Membership, Revision, level};
+use lograft_types::{LeaseId, LogIndex, Membership, Revision};
 
 /// The store at every revision.
 #[derive(Debug)]
@@ -26,8 +26,6 @@ pub(super) struct Model {
     leases: BTreeMap<LeaseId, LogIndex>,
     /// The users to whom leases belong.
     owners: BTreeMap<LeaseId, String>,
-    /// That of the configuration in force.
-    feature_level: u32,
     /// The requests that had an id.
     requests: BTreeMap<String, (Command, Outcome)>,
     /// The leases that leaders have ended since somebody asked.
@@ -46,7 +44,6 @@ impl Model {
             effects: BTreeMap::new(),
             leases: BTreeMap::new(),
             owners: BTreeMap::new(),
-            feature_level: 0,
             requests: BTreeMap::new(),
             ended: Vec::new(),
             rights: vec![Access::default()],
@@ -129,16 +126,6 @@ impl Model {
         self.changed_by.get(&format!("{command:?}")).copied().unwrap_or(0)
     }
 
-    /// A configuration is in force from here on.
-    pub(super) fn configure(&mut self, membership: &Membership) {
-        self.feature_level = membership.feature_level;
-    }
-
-    /// Whether all members know owners.
-    const fn has_owners(&self) -> bool {
-        self.feature_level >= level::OWNER
-    }
-
     /// Whether a user may not do this now.
     fn forbids(&self, command: &Command) -> Option<Refusal> {
         let (user, command) = command.by();
@@ -170,7 +157,7 @@ impl Model {
             Command::Access(_) => may_all,
             Command::Grant { .. } => {
                 let writes = roles.iter().flat_map(|role| &role.keys).any(|right| right.write);
-                self.feature_level < level::RIGHTS || may_all || writes
+                may_all || writes
             }
             // To everybody else, it is as if there were no such lease.
             Command::Revoke { lease, .. }
@@ -209,7 +196,7 @@ impl Model {
                 None => {
                     let outcome = self.apply_new(index, user, inner);
                     let mut remembered = outcome.clone();
-                    if self.has_owners() && outcome.effect.is_too_long() {
+                    if outcome.effect.is_too_long() {
                         let forgotten = outcome.revision;
                         remembered.effect = Effect::Refused(Refusal::TooOld { forgotten });
                     }
@@ -233,7 +220,7 @@ impl Model {
             (Command::Access(change), Effect::Noted) => self.change_rights(change),
             (_, Effect::Granted { lease }) => {
                 self.leases.insert(*lease, index);
-                let owner = user.filter(|_| self.has_owners() && self.rights().enabled);
+                let owner = user.filter(|_| self.rights().enabled);
                 self.owners.extend(owner.map(|owner| (*lease, owner.to_owned())));
             }
             (Command::Revoke { granted, .. }, Effect::Revoked { lease, .. }) => {

@@ -114,9 +114,6 @@ pub struct Scenario {
     pub nodes: usize,
     /// The machines on which no first member runs. They are off until they join.
     pub spare_machines: usize,
-    /// Until then, one of the first members runs an older version, which does not understand configurations. 0: none
-    /// does.
-    pub old_version_us: u64,
     /// How long a learner must have had the log before it gets a vote. This is less than the time between the writes at
     /// the end: if next to nothing may be in flight, a learner lags after each.
     pub promote_after_ms: u64,
@@ -227,7 +224,7 @@ impl Scenario {
 
     /// Whether somebody lets rights be checked.
     pub fn has_rights(&self) -> bool {
-        self.seed % 5 == 2 && self.old_version_us == 0
+        self.seed % 5 == 2
     }
 
     /// The number of machines.
@@ -241,7 +238,6 @@ impl Scenario {
             seed,
             nodes: 3,
             spare_machines: 2,
-            old_version_us: if seed.is_multiple_of(10) { 700_000 } else { 0 },
             promote_after_ms: 100,
             deletions_age_ms: 500,
             window_bytes: 5_000,
@@ -364,7 +360,6 @@ impl Scenario {
         Self {
             nodes: chance.pick(&[1, 2, 3, 3, 4, 5]),
             spare_machines: chance.pick(&[1, 2, 3]),
-            old_version_us: chance.pick(&[0, 0, 0, 500_000]),
             promote_after_ms: chance.pick(&[20, 100, 150]),
             faults: changes.into_iter().chain(chance.pick(others).iter().copied()).collect(),
             fault_gap_us: chance.pick(&[60_000, 150_000, 300_000]),
@@ -392,7 +387,6 @@ impl Scenario {
         Self {
             nodes: chance.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 6, 7]),
             spare_machines: chance.pick(&[0, 1, 2, 3]),
-            old_version_us: chance.pick(&[0, 0, 0, 1_000_000]),
             promote_after_ms: chance.pick(&[20, 100, 150]),
             deletions_age_ms: chance.pick(&[0, 200, 1_000, 1 << 40]),
             window_bytes: chance.pick(&[0, 2_000, 50_000, 10 << 20]),

@@ -161,11 +161,6 @@ impl<'t> World<'t> {
             flips: 0,
             scenario,
         };
-        if world.scenario.old_version_us > 0 {
-            let at = world.mischief.index(world.scenario.nodes);
-            world.machines[at].old_until_us = world.scenario.old_version_us;
-            world.plan(world.scenario.old_version_us, Happening::Upgrade { at });
-        }
         for at in 0..world.scenario.nodes {
             world.machines[at].is_used = true;
             world.start(at)?;
@@ -280,7 +275,6 @@ impl<'t> World<'t> {
             Happening::AskToJoin { at, incarnation } => self.ask_to_join(at, incarnation),
             Happening::Join { at, incarnation, membership } => self.join(at, incarnation, &membership)?,
             Happening::Replace { at } => self.replace(at),
-            Happening::Upgrade { at } => self.upgrade(at)?,
             Happening::LinksHeal => {}
             Happening::Overthrow { favourite } => self.overthrow(favourite),
             Happening::Ask => self.ask()?,

@@ -8,7 +8,7 @@
 //! | `cluster.json` | directories | |
 //! |---|---|---|
 //! | missing | none was used by a running node | what is missing is made, then recorded |
-//! | missing | all are there | recorded: they are older than this file, or it was lost |
+//! | missing | all are there | recorded: this file was lost |
 //! | missing | one was used or begins with a backup, another is missing | refused |
 //! | there | at least one is there | those run; the cluster waits for the others |
 //! | there | none is there | refused |
@@ -207,7 +207,7 @@ mod tests {
         std::fs::rename(&plan.nodes[1].data_dir, dir.path().join("moved")).unwrap();
         plan.found().expect("the others run");
         assert_eq!(founded(&plan), [true, false, true]);
-        // The same without the record, for example because an earlier version made the cluster.
+        // The same without the record, for example because it was lost.
         std::fs::remove_file(dir.path().join(RECORD_FILE)).unwrap();
         begin(&plan.nodes[0]);
         assert_refused(

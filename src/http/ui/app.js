@@ -327,9 +327,7 @@ async function follow() {
         changed(document);
       }
     } catch (error) {
-      // An older node may not know where this one was: then it begins anew.
-      if (error.status === 400 && last) last = "";
-      else if (error instanceof Refusal && error.status < 500) return;
+      if (error instanceof Refusal && error.status < 500) return;
     }
     await new Promise((resolve) => setTimeout(resolve, EVERY_MS));
   }

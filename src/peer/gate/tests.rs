@@ -25,6 +25,7 @@ use crate::client::net::Listener;
 use crate::config::PortTls;
 use crate::peer::join::{Caller, Newcomer, NewcomerService};
 use crate::peer::testing::{self, IDENTITY, PATIENCE};
+use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
 use crate::port::{Audience, Grace, Port, serve};
 use crate::proto::{DESCRIPTOR_SET, v1};
@@ -54,9 +55,10 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
         }};
     }
     let read_index = Some(v1::forward_request::Request::ReadIndex(v1::ReadIndexRequest {}));
-    let join = v1::JoinRequest { name: "n2".to_owned(), incarnation: 1, ..Default::default() };
+    let join =
+        v1::JoinRequest { name: "n2".to_owned(), incarnation: 1, protocol: PROTOCOL, ..Default::default() };
     vec![
-        ("Handshake", from_n2!(HandshakeRequest { name: "n2".to_owned() })),
+        ("Handshake", from_n2!(HandshakeRequest { name: "n2".to_owned(), protocol: PROTOCOL })),
         ("AppendEntries", from_n2!(AppendEntriesRequest { term: 1, leader_id: from })),
         ("Pulse", from_n2!(PulseRequest {})),
         ("RequestVote", from_n2!(RequestVoteRequest { term: 1, candidate_id: from })),
@@ -376,7 +378,13 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
     /// Refuses every new node in the name of cluster 2.
     async fn refuse() -> axum::response::Response {
         let answer = v1::join_response::Answer::Refused.into();
-        let refusal = v1::JoinResponse { answer, cluster_id: 2, node_id: N2.get(), ..Default::default() };
+        let refusal = v1::JoinResponse {
+            answer,
+            cluster_id: 2,
+            node_id: N2.get(),
+            protocol: PROTOCOL,
+            ..Default::default()
+        };
         let trailers = Status::ok("").into_http::<()>().into_parts().0.headers;
         let frames = [
             http_body::Frame::data(Bytes::from(framed(&refusal.encode_to_vec()))),

@@ -31,6 +31,7 @@ fn asks(name: &str, incarnation: u64, would_found: u64) -> v1::JoinRequest {
         feature_level: level::CURRENT,
         peer_urls: Vec::new(),
         is_restored: false,
+        protocol: PROTOCOL,
     }
 }
 
@@ -224,4 +225,30 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
     let answers = Newcomer { others, ..newcomer(would_found) }.ask_all().await;
     assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("n2 is at its address")));
     assert!(matches!(&answers[1].1, JoinAnswer::MayFound { own, .. } if own.incarnation == 12));
+}
+
+#[tokio::test]
+async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol() {
+    use crate::peer::testing::{self, PEER, Says};
+    let peer = testing::peer(Says { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
+    let others = vec![("n2".to_owned(), peer.url.clone())];
+    let answers = Newcomer { others, ..newcomer(None) }.ask_all().await;
+    assert!(
+        matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.contains("`lograft restore`")),
+        "{answers:?}"
+    );
+
+    let service = NewcomerService {
+        name: "n3".to_owned(),
+        would_found: Some(CLUSTER),
+        incarnation: 12,
+        feature_level: level::CURRENT,
+        is_restored: false,
+        others: Vec::new(),
+        callers: mpsc::channel(1).0,
+        ignored: Arc::default(),
+    };
+    let request = v1::JoinRequest { protocol: 0, ..asks("n2", 99, CLUSTER.get()) };
+    let status = service.join(Request::new(request)).await.unwrap_err();
+    assert!(status.message().contains("`lograft restore`"), "{status}");
 }

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::actor::PeerEvent;
 use crate::peer::testing::{self, Appends, AtPeer, Forwards, IDENTITY, Says, next};
+use crate::peer::wire::PROTOCOL;
 
 const PEER: NodeId = NodeId::new(2);
 const ANOTHER: NodeId = NodeId::new(3);
@@ -40,7 +41,7 @@ impl Drop for Bench {
 
 impl Bench {
     async fn new() -> Self {
-        Self::with(Says { in_handshake: PEER, with_votes: PEER }).await
+        Self::with(Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await
     }
 
     async fn with(says: Says) -> Self {
@@ -212,7 +213,7 @@ async fn a_link_that_breaks_tells_what_was_lost_and_what_never_left() {
 
 #[tokio::test]
 async fn a_link_that_is_made_again_loses_nothing() {
-    let says = Says { in_handshake: PEER, with_votes: PEER };
+    let says = Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL };
     let mut bench = Bench::over(says, Dialer::default().aging(Duration::from_secs(2))).await;
     let (mut appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;
@@ -300,7 +301,7 @@ async fn a_link_keeps_serving_until_its_replacement_is_connected() {
     bench.forward(1, 60_000).await;
     assert_eq!(next(&mut forwards).await.id, 1);
 
-    let mut moved = testing::peer(Says { in_handshake: PEER, with_votes: PEER }).await;
+    let mut moved = testing::peer(Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await;
     bench.looked_for.send_replace(vec![moved.url.clone()]);
     let no_more = timeout(PATIENCE, forwards.requests.message()).await.expect("it is replaced");
     assert!(no_more.expect("in order").is_none());
@@ -495,7 +496,6 @@ async fn a_notice_is_held_only_while_the_peer_says_that_it_has_no_clients() {
     appends.answers.send(Ok(answer(true))).await.unwrap();
     bench.told().await;
     bench.outbox.push(notice(4));
-    // So says an older version, too.
     appends.answers.send(Ok(answer(false))).await.unwrap();
     assert_eq!(next(&mut appends).await.request_id, 4);
 }
@@ -503,7 +503,7 @@ async fn a_notice_is_held_only_while_the_peer_says_that_it_has_no_clients() {
 #[tokio::test]
 async fn a_vote_for_another_node_is_refused_and_counted() {
     for (with_votes, counts) in [(PEER, true), (ANOTHER, false)] {
-        let mut bench = Bench::with(Says { in_handshake: PEER, with_votes }).await;
+        let mut bench = Bench::with(Says { in_handshake: PEER, with_votes, protocol: PROTOCOL }).await;
         // A vote request waits for the link.
         let vote = RequestVote {
             term: Term::new(1),
@@ -521,7 +521,14 @@ async fn a_vote_for_another_node_is_refused_and_counted() {
 
 #[tokio::test]
 async fn another_node_at_the_address_of_a_peer_gets_no_link() {
-    let mut bench = Bench::with(Says { in_handshake: ANOTHER, with_votes: PEER }).await;
+    let mut bench = Bench::with(Says { in_handshake: ANOTHER, with_votes: PEER, protocol: PROTOCOL }).await;
+    let told = bench.told().await;
+    assert!(matches!(told, Event::Refused), "{told:?}");
+}
+
+#[tokio::test]
+async fn a_peer_of_another_protocol_gets_no_link() {
+    let mut bench = Bench::with(Says { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
     let told = bench.told().await;
     assert!(matches!(told, Event::Refused), "{told:?}");
 }

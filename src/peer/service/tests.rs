@@ -298,3 +298,21 @@ async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
     let end = timeout(PATIENCE, answers.next()).await.unwrap();
     assert!(end.is_none(), "{end:?}");
 }
+
+#[tokio::test]
+async fn a_peer_of_another_protocol_is_told_to_move_by_backup_and_restore() {
+    let (mut client, mut lane) = open(Limits::default()).await;
+    let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
+    // Pre-release builds send no protocol version, and feature level 13.
+    let introduction = Introduction { feature_level: 13, ..Introduction::default() };
+    let hello = wire::handshake_to_wire(envelope, introduction, DiskWatermark::default());
+    let join =
+        v1::JoinRequest { name: "n2".to_owned(), incarnation: 12, feature_level: 13, ..Default::default() };
+    let handshake = timeout(PATIENCE, client.handshake(v1::HandshakeRequest { protocol: 0, ..hello })).await;
+    for status in [handshake.unwrap().unwrap_err(), client.join(join).await.unwrap_err()] {
+        assert_eq!(status.code(), tonic::Code::FailedPrecondition);
+        let message = status.message();
+        assert!(message.contains("`lograft backup`") && message.contains("`lograft restore`"), "{message}");
+        assert!(matches!(hear(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
+    }
+}

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::actor::{Actor, ActorEnd, NodeHandle, OpenedDisk};
 use crate::peer::testing::{self, AtPeer, IDENTITY, INCARNATION, PATIENCE, Says, next};
+use crate::peer::wire::PROTOCOL;
 
 const N2: NodeId = NodeId::new(2);
 const N3: NodeId = NodeId::new(3);
@@ -42,7 +43,7 @@ impl Drop for Bench {
 }
 
 async fn peer(id: NodeId) -> AtPeer {
-    testing::peer(Says { in_handshake: id, with_votes: id }).await
+    testing::peer(Says { in_handshake: id, with_votes: id, protocol: PROTOCOL }).await
 }
 
 impl Bench {

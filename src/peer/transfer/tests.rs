@@ -33,7 +33,6 @@ struct Incoming {
 struct Peer {
     transfers: mpsc::Sender<Incoming>,
     appends: mpsc::Sender<v1::AppendEntriesRequest>,
-    is_old: bool,
 }
 
 #[tonic::async_trait]
@@ -43,6 +42,7 @@ impl Raft for Peer {
         _: Request<v1::HandshakeRequest>,
     ) -> Result<Answer<v1::HandshakeResponse>, Status> {
         Ok(Answer::new(v1::HandshakeResponse {
+            protocol: wire::PROTOCOL,
             cluster_id: CLUSTER.get(),
             from: PEER.get(),
             to: IDENTITY.node.get(),
@@ -117,9 +117,6 @@ impl Raft for Peer {
         &self,
         request: Request<Streaming<v1::InstallSnapshotRequest>>,
     ) -> Result<Answer<Self::InstallSnapshotStream>, Status> {
-        if self.is_old {
-            return Err(Status::unimplemented(""));
-        }
         let (answers, answered) = mpsc::channel(64);
         let incoming = Incoming { requests: request.into_inner(), answers };
         self.transfers.send(incoming).await.map_err(|_| Status::unavailable("the test is over"))?;
@@ -150,12 +147,8 @@ impl Drop for Bench {
 
 impl Bench {
     async fn new() -> Self {
-        Self::with(false).await
-    }
-
-    async fn with(is_old: bool) -> Self {
         let ((to_transfers, transfers), (to_appends, appends)) = (mpsc::channel(4), mpsc::channel(64));
-        let peer = Peer { transfers: to_transfers, appends: to_appends, is_old };
+        let peer = Peer { transfers: to_transfers, appends: to_appends };
         let (url, stop) = testing::serve(peer).await;
 
         let data = tempfile::tempdir().unwrap();
@@ -336,10 +329,8 @@ async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_without_a_file_without_a_peer_or_to_an_old_version_fails() {
-    let mut bench = Bench::with(true).await;
-    bench.want(3);
-    bench.fails(3).await;
+async fn a_transfer_without_a_file_or_without_a_peer_fails() {
+    let mut bench = Bench::new().await;
     // The peer is gone.
     drop(bench.stop.take());
     bench.want(3);

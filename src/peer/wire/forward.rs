@@ -4,31 +4,15 @@ use lograft_kv::Outcome;
 use lograft_node::{
     Envelope, Forward, ForwardFailure, ForwardRequest, ForwardResponse, LeaseTime, RequestError,
 };
-use lograft_types::{EntryId, LogIndex, Membership, NodeId, Revision, Term, level};
+use lograft_types::{EntryId, LogIndex, Membership, NodeId, Revision, Term};
+use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::{Request, Status};
 
-use super::{entry_id, old_outcome};
+use super::entry_id;
 use crate::api::Certainty;
 use crate::proto::{OUTCOME, v1};
 
 const NOT_APPLIED: &str = Certainty::NotApplied.as_str();
-
-/// In the metadata of a stream of forwarded requests: the feature level of its sender.
-const FEATURE_LEVEL: &str = "lograft-feature-level";
-
-/// The call that opens a stream of forwarded requests, from a node of this feature level.
-pub(in crate::peer) fn forward_stream<T>(requests: T, feature_level: u32) -> Request<T> {
-    let mut call = Request::new(requests);
-    call.metadata_mut().insert(FEATURE_LEVEL, feature_level.into());
-    call
-}
-
-/// The feature level of the node that opens a stream of forwarded requests; 0 if it does not say.
-pub(in crate::peer) fn level_of<T>(call: &Request<T>) -> u32 {
-    let said = call.metadata().get(FEATURE_LEVEL);
-    said.and_then(|level| level.to_str().ok()?.parse().ok()).unwrap_or(0)
-}
 
 pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> v1::ForwardRequest {
     use v1::forward_request::Request;
@@ -59,17 +43,13 @@ pub(in crate::peer) fn forward_to_wire(envelope: Envelope, forward: Forward) -> 
     }
 }
 
-/// The response for a node of this feature level.
 pub(in crate::peer) fn forward_response_to_wire(
     id: u64,
     result: Result<ForwardResponse, RequestError>,
-    feature_level: u32,
 ) -> v1::ForwardResponse {
     use v1::forward_response::Response;
     let response = match result {
-        Ok(ForwardResponse::Applied { id, outcome }) => {
-            Response::Applied(applied_to_wire(id, outcome, feature_level))
-        }
+        Ok(ForwardResponse::Applied { id, outcome }) => Response::Applied(applied_to_wire(id, outcome)),
         Ok(ForwardResponse::ReadAt(index)) => {
             Response::ReadIndex(v1::ReadIndexResponse { index: index.get() })
         }
@@ -94,14 +74,9 @@ fn not_changed(message: String) -> v1::ForwardError {
     v1::ForwardError { reason: v1::forward_error::Reason::NotChanged.into(), message, leader_id: 0 }
 }
 
-fn applied_to_wire(id: EntryId, outcome: Outcome, feature_level: u32) -> v1::Applied {
-    let effect = if feature_level >= level::OUTCOME {
-        let json = serde_json::to_vec(&outcome.effect.without_unasked()).expect("an effect is plain data");
-        v1::Applied { outcome: json.into(), ..Default::default() }
-    } else {
-        old_outcome::effect_to_wire(outcome.effect)
-    };
-    v1::Applied { term: id.term.get(), index: id.index.get(), revision: outcome.revision.get(), ..effect }
+fn applied_to_wire(id: EntryId, Outcome { revision, effect }: Outcome) -> v1::Applied {
+    let json = serde_json::to_vec(&effect.without_unasked()).expect("an effect is plain data");
+    v1::Applied { term: id.term.get(), index: id.index.get(), revision: revision.get(), outcome: json.into() }
 }
 
 fn forward_error_to_wire(error: &RequestError) -> v1::ForwardError {
@@ -161,13 +136,8 @@ pub(in crate::peer) fn forward_response_from_wire(
 
 fn applied_from_wire(applied: v1::Applied) -> Result<ForwardResponse, ForwardFailure> {
     let (id, revision) = (entry_id(applied.term, applied.index), Revision::new(applied.revision));
-    let effect = if applied.outcome.is_empty() {
-        old_outcome::effect_from_wire(applied)
-    } else {
-        serde_json::from_slice(&applied.outcome).ok()
-    };
-    let effect =
-        effect.ok_or_else(|| lost("the leader's response has an effect unknown to this version: upgrade"))?;
+    let effect = serde_json::from_slice(&applied.outcome)
+        .map_err(|_| lost("the leader's response has an effect unknown to this version: upgrade"))?;
     Ok(ForwardResponse::Applied { id, outcome: Outcome { revision, effect } })
 }
 
@@ -220,11 +190,11 @@ mod tests {
 
     use super::*;
 
-    /// What a node of this level hears of an effect, and the bytes that this takes.
-    fn sent(effect: Effect, feature_level: u32) -> (Effect, usize) {
+    /// What the forwarding node receives of an effect, and the bytes that this takes.
+    fn sent(effect: Effect) -> (Effect, usize) {
         let outcome = Outcome { revision: Revision::new(9), effect };
         let applied = ForwardResponse::Applied { id: entry_id(1, 2), outcome };
-        let wire = forward_response_to_wire(7, Ok(applied), level_of(&forward_stream((), feature_level)));
+        let wire = forward_response_to_wire(7, Ok(applied));
         let bytes = wire.encoded_len();
         match forward_response_from_wire(wire, "n1") {
             Ok(ForwardResponse::Applied { outcome, .. }) => (outcome.effect, bytes),
@@ -233,16 +203,12 @@ mod tests {
     }
 
     #[test]
-    fn only_an_older_member_gets_the_previous_value_without_asking() {
+    fn a_previous_value_that_was_not_requested_is_not_sent() {
         let prev = Some(VersionedValue { value: vec![7; 1000].into(), ..VersionedValue::default() });
         let (set, deleted) = (Effect::Set { prev: prev.clone().map(Into::into) }, Effect::Deleted { prev });
-        assert_eq!(sent(set.clone(), level::OUTCOME).0, Effect::Set { prev: None });
+        assert_eq!(sent(set).0, Effect::Set { prev: None });
         let existed = Effect::Deleted { prev: Some(VersionedValue::default()) };
-        assert_eq!(sent(deleted.clone(), level::OUTCOME).0, existed);
-        for effect in [set, deleted] {
-            assert_eq!(sent(effect.clone(), level::OUTCOME - 1).0, effect);
-        }
-        assert_eq!(level_of(&Request::new(())), 0, "older versions say nothing");
+        assert_eq!(sent(deleted).0, existed);
     }
 
     #[test]
@@ -258,7 +224,7 @@ mod tests {
         };
         let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.of(&key); MAX_TOUCHED_KEYS] };
         let effect = Effect::Txn(TxnEffect { succeeded: true, effects: vec![gone] });
-        let (heard, bytes) = sent(effect.clone(), level::OUTCOME);
+        let (heard, bytes) = sent(effect.clone());
         assert!(heard == effect && bytes < MAX_PEER_MESSAGE_BYTES, "{bytes} bytes");
     }
 }

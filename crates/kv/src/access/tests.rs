@@ -1,4 +1,4 @@
-use lograft_types::{LeaseId, Revision, level};
+use lograft_types::{LeaseId, Revision};
 
 use super::*;
 use crate::command::{Command, Signer};
@@ -108,7 +108,6 @@ fn a_write_is_refused_if_the_token_that_signed_it_is_gone_by_then() {
 #[test]
 fn nobody_ends_a_lease_of_nobody_by_attaching_a_key_of_their_own() {
     let mut bench = Bench::new();
-    bench.store.set_feature_level(level::RIGHTS);
     let lease = LeaseId::new(7);
     bench.run(&Command::Grant { lease, ttl_ms: 1000, label: None });
     let attach = |key: &'static str| {
@@ -172,7 +171,7 @@ fn every_part_of_a_transaction_needs_its_right_whether_it_runs_or_not() {
         (txn(Op::Get { key: key.clone() }), [true, true, false]),
         (txn(list("a/x")), [true, true, false]),
         (txn(list("")), [false; 3]),
-        (compared(CompareTarget::Key(key.clone())), [true, true, false]),
+        (compared(CompareTarget::Key(key.clone())), [true; 3]),
         (compared(CompareTarget::Prefix(bytes("a/"))), [true, true, false]),
         (compared(CompareTarget::Prefix(bytes("b"))), [false; 3]),
         (inner(Op::Get { key: bytes("b") }), [false; 3]),
@@ -197,7 +196,7 @@ fn whoever_may_write_a_key_may_know_everything_about_it_but_its_value() {
     let below = Selection { range: KeyRange::prefix(&bytes("a/")), ..names(&own) };
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
-    // Whether writer may do it, once everybody knows this rule.
+    // Whether writer may do it.
     for (command, may) in [
         (compared(CompareTarget::Key(own.clone()), Operand::ModRevision(Revision::new(0))), true),
         (compared(CompareTarget::Key(own.clone()), Operand::Value(bytes("v"))), false),
@@ -209,10 +208,7 @@ fn whoever_may_write_a_key_may_know_everything_about_it_but_its_value() {
         (txn(Op::List(Selection { keys_only: false, ..names(&own) })), false),
         (txn(Op::Get { key: own }), false),
     ] {
-        for (level, may) in [(level::OWNER, false), (level::RIGHTS, may)] {
-            bench.store.set_feature_level(level);
-            assert_eq!(bench.by("writer", command.clone()) != forbidden(), may, "{level}: {command:?}");
-        }
+        assert_eq!(bench.by("writer", command.clone()) != forbidden(), may, "{command:?}");
     }
 }
 
@@ -230,26 +226,23 @@ fn only_those_who_could_use_a_lease_may_grant_one() {
     }
     bench.change(AccessChange::Enable);
     let mut ids = (1..).map(LeaseId::new);
-    for level in [level::OWNER, level::RIGHTS] {
-        bench.store.set_feature_level(level);
-        for (user, may) in [
-            ("root", true),
-            ("writer", true),
-            ("holder", true),
-            ("reader", false),
-            ("eyes", false),
-            ("saver", false),
-        ] {
-            let lease = ids.next().unwrap();
-            let granted =
-                bench.by(user, Command::Grant { lease, ttl_ms: 1, label: None }) == Effect::Granted { lease };
-            assert_eq!(granted, may || level == level::OWNER, "{user} at level {level}");
-        }
+    for (user, may) in [
+        ("root", true),
+        ("writer", true),
+        ("holder", true),
+        ("reader", false),
+        ("eyes", false),
+        ("saver", false),
+    ] {
+        let lease = ids.next().unwrap();
+        let granted =
+            bench.by(user, Command::Grant { lease, ttl_ms: 1, label: None }) == Effect::Granted { lease };
+        assert_eq!(granted, may, "{user}");
     }
 }
 
 #[test]
-fn an_older_version_can_read_the_rights_unless_they_use_what_is_new() {
+fn a_token_is_stored_with_its_dates_if_it_has_any() {
     let mut bench = Bench::new();
     let token = |expires_s| AccessChange::AddToken {
         user: "app".to_owned(),
@@ -262,32 +255,21 @@ fn an_older_version_can_read_the_rights_unless_they_use_what_is_new() {
         bench.store.lines().next(&mut lines);
         String::from_utf8(lines).unwrap()
     };
-    assert_eq!(token(0).needed_level(), 0);
     bench.change(token(0));
     assert!(
         line(&bench).contains(r#""tokens":["ab"]"#) && !line(&bench).contains("backup"),
         "{}",
         line(&bench)
     );
-    assert_eq!(bench.store.needed_level(), 0);
-    assert_eq!(token(9).needed_level(), level::RIGHTS);
     bench.change(token(9));
     let dated = r#""tokens":[{"sha256":"ab","created_s":0,"expires_s":9}]"#;
     assert!(line(&bench).contains(dated), "{}", line(&bench));
-    assert_eq!(bench.store.needed_level(), level::RIGHTS);
-    bench.change(AccessChange::RemoveToken { user: "app".to_owned(), sha256: "ab".to_owned() });
-    let saver = Role { backup: true, ..Role::default() };
-    let change = AccessChange::SetRole { name: "saver".to_owned(), role: saver };
-    assert_eq!((bench.store.needed_level(), change.needed_level()), (0, level::RIGHTS));
-    bench.change(change);
-    assert_eq!(bench.store.needed_level(), level::RIGHTS);
 }
 
 #[test]
 fn a_lease_goes_with_the_rights_over_its_keys_and_the_leader_ends_any() {
     let mut bench = Bench::new();
     let (lease, other) = (LeaseId::new(1), LeaseId::new(2));
-    bench.change(AccessChange::Enable);
     for (lease, key) in [(lease, "a/1"), (other, "b")] {
         assert_eq!(
             bench.by("root", Command::Grant { lease, ttl_ms: 1, label: None }),
@@ -297,6 +279,7 @@ fn a_lease_goes_with_the_rights_over_its_keys_and_the_leader_ends_any() {
             Op::Set { key: bytes(key), value: Some(bytes("")), lease: Attachment::To(lease), prev_kv: false };
         assert!(matches!(bench.by("root", txn(attached)), Effect::Txn(_)));
     }
+    bench.change(AccessChange::Enable);
     let revoke = |lease| Command::Revoke { lease, granted: None };
     assert_eq!(bench.by("app", revoke(other)), forbidden());
     assert_eq!(bench.by("reader", revoke(lease)), forbidden());
@@ -322,7 +305,6 @@ fn attach(key: &str, lease: LeaseId) -> Command {
 #[test]
 fn pitfall_127_a_lease_of_somebody_else_is_as_if_it_did_not_exist() {
     let mut bench = Bench::new();
-    bench.store.set_feature_level(level::OWNER);
     let (lease, missing) = (LeaseId::new(1), LeaseId::new(2));
     with_a_lease(&mut bench, lease);
     let guarded = |if_lease| Command::Txn(Txn { if_lease: Some(if_lease), ..Txn::default() });
@@ -365,28 +347,18 @@ fn text_of(lease: LeaseId) -> String {
 }
 
 #[test]
-fn below_their_level_leases_are_nobodys_and_stay_so() {
+fn a_lease_granted_while_auth_is_disabled_has_no_owner() {
     let mut bench = Bench::new();
-    bench.store.set_feature_level(level::OWNER - 1);
     let lease = LeaseId::new(1);
-    with_a_lease(&mut bench, lease);
-    assert_eq!((bench.store.lease(lease).unwrap().owner, bench.store.needed_level()), (0, 0));
-    bench.store.set_feature_level(level::OWNER);
+    assert_eq!(bench.by("app", Command::Grant { lease, ttl_ms: 1, label: None }), Effect::Granted { lease });
+    bench.change(AccessChange::Enable);
+    assert_eq!(bench.store.lease(lease).unwrap().owner, 0);
     assert!(matches!(bench.by("writer", attach("a/2", lease)), Effect::Txn(_)));
-    // What is granted while rights are not checked is nobody's, too.
-    bench.change(AccessChange::Disable);
-    let other = LeaseId::new(2);
-    assert_eq!(
-        bench.by("app", Command::Grant { lease: other, ttl_ms: 1, label: None }),
-        Effect::Granted { lease: other }
-    );
-    assert_eq!(bench.store.lease(other).unwrap().owner, 0);
 }
 
 #[test]
 fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
     let mut bench = Bench::new();
-    bench.store.set_feature_level(level::OWNER);
     let lease = LeaseId::new(1);
     with_a_lease(&mut bench, lease);
     let granted = bench.store.lease(lease).unwrap().granted;
@@ -396,27 +368,23 @@ fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
     bench.store.lines().next(&mut lines);
     let line = format!(",\"ttl_ms\":1,\"left_ms\":0,\"owner\":{}}}", owner_id("app"));
     assert!(String::from_utf8(lines).unwrap().contains(&line), "{line}");
-    assert_eq!(bench.store.needed_level(), level::OWNER);
     assert_eq!(
         bench.by("app", Command::Revoke { lease, granted: None }),
         Effect::Revoked { lease, deleted: 1 }
     );
-    assert_eq!(bench.store.needed_level(), 0, "an older version can read the rest");
 }
 
 #[test]
 fn pitfall_127_a_request_id_belongs_to_its_user() {
     let mut bench = Bench::new();
-    bench.change(AccessChange::Enable);
     let once = |key: &str| {
         let once = crate::Once { id: "1".to_owned(), issued: None };
         Command::Once(once, Box::new(set(key)))
     };
     let version = |bench: &Bench, key: &str| bench.store.get(key.as_bytes()).unwrap().version;
     let other = Effect::Refused(Refusal::OtherRequest);
-    bench.by("root", once("a/1"));
-    assert_eq!(bench.by("app", once("a/2")), other, "as older members have it");
-    bench.store.set_feature_level(level::OWNER);
+    bench.run(&once("a/1"));
+    bench.change(AccessChange::Enable);
     bench.by("root", once("a/1"));
     assert_eq!(version(&bench, "a/1"), 1, "it came first when ids were nobody's");
     assert!(matches!(bench.by("app", once("a/2")), Effect::Set { .. }));
@@ -522,11 +490,8 @@ fn users_add_nothing_beyond_the_quota_of_a_role() {
     let quota = Resources { keys: 2, bytes: 8, leases: 1, watches: 0 };
     let app = Role { quota, ..role(vec![right("a/", true, true), right("a/x", false, true)]) };
     let set_role = AccessChange::SetRole { name: "app".to_owned(), role: app };
-    assert_eq!(set_role.needed_level(), level::QUOTA);
     bench.change(set_role);
-    assert_eq!(bench.store.needed_level(), level::QUOTA);
     bench.change(AccessChange::Enable);
-    bench.store.set_feature_level(level::CURRENT);
     let over = |what: &str, most| {
         Effect::Refused(Refusal::OverQuota { role: "app".to_owned(), what: what.to_owned(), most })
     };

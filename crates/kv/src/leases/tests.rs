@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use lograft_types::{LogIndex, level};
+use lograft_types::LogIndex;
 use proptest::prelude::*;
 
 use super::*;
@@ -238,7 +238,6 @@ proptest! {
     fn leases_survive_their_lines(history in history(), later in history()) {
         let mut store = Store::new();
         store.remember_deletions();
-        store.set_feature_level(level::OWNER);
         for command in &history {
             run(&mut store, command);
         }
@@ -247,7 +246,6 @@ proptest! {
         let blocks = lines.split_inclusive('\n').map(|line| StoreBlock::parse(line.as_bytes()).expect("its own"));
         let mut read = Store::assemble(blocks, store.applied(), store.revision()).expect("its own lines");
         prop_assert_eq!(&read, &store);
-        read.set_feature_level(level::OWNER);
         for command in &later {
             prop_assert_eq!(run(&mut read, command), run(&mut store, command));
         }

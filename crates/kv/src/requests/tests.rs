@@ -2,7 +2,6 @@ use bytes::Bytes;
 
 use super::*;
 use crate::{Command, Op, OpEffect, Refusal, Store, StoreBlock, Txn, VersionedValue};
-use lograft_types::level;
 
 fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
@@ -99,13 +98,7 @@ fn pitfall_109_a_request_is_refused_if_the_memory_does_not_reach_back() {
     let outcome =
         |revision| Outcome { revision: Revision::new(revision), effect: Effect::Set { prev: None } };
     for number in 1..=MAX_REQUESTS as u64 + 1 {
-        requests.remember(
-            &number.to_string(),
-            LogIndex::new(number),
-            0,
-            &outcome(number + 1),
-            level::CURRENT,
-        );
+        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome(number + 1));
     }
     // The first block begins at index 0, which no entry has.
     let forgotten = BLOCK_ENTRIES - 1;
@@ -132,7 +125,7 @@ fn large_responses_make_the_memory_shorter() {
     let effect = Effect::Txn(crate::TxnEffect { succeeded: true, effects: vec![got] });
     for number in 1..=100 {
         let outcome = Outcome { revision: Revision::new(number), effect: effect.clone() };
-        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome, level::CURRENT);
+        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome);
     }
     assert!(requests.len < 70 && requests.size_bytes() <= MAX_REQUESTS_BYTES);
     assert_eq!(requests.forgotten_for("any"), Revision::new(100 - requests.len as u64));
@@ -166,9 +159,6 @@ fn pitfall_127_a_long_response_is_not_remembered() {
     run(&mut store, &set("long", &"x".repeat(5000)));
     let keep = Op::Set { key: bytes("long"), value: None, lease: crate::Attachment::None, prev_kv: true };
     let swap = Command::Txn(Txn { success: vec![keep], ..Txn::default() });
-    let first = run(&mut store, &once("a", swap.clone()));
-    assert_eq!(run(&mut store, &once("a", swap.clone())), first, "as older members have it");
-    store.set_feature_level(level::OWNER);
     let before = store.size_bytes();
     let first = run(&mut store, &once("b", swap.clone()));
     assert!(first.effect.size_bytes() > 5000, "the first response is whole");
@@ -187,32 +177,28 @@ fn a_request_has_the_same_digest_in_every_version() {
 
 #[test]
 fn nobody_pushes_out_the_share_of_another_user() {
-    let send = |requests: &mut Requests, numbers: std::ops::Range<u64>, level| {
+    let send = |requests: &mut Requests, numbers: std::ops::Range<u64>| {
         for number in numbers {
             let user = if number % 1000 == 1 { "ann" } else { "eve" };
             let outcome = Outcome { revision: Revision::new(number), effect: Effect::Set { prev: None } };
-            requests.remember(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome, level);
+            requests.remember(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome);
         }
     };
     let (mut requests, full) = (Requests::default(), MAX_REQUESTS as u64);
-    send(&mut requests, 1..full + 100, level::QUOTA);
-    assert!(requests.get("ann\x001", 0).is_none(), "as older members have it");
-    send(&mut requests, full + 100..full + 3000, level::REQUEST_SHARES);
-    assert!(requests.get("ann\x001001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
+    send(&mut requests, 1..full + 3000);
+    assert!(requests.get("ann\x001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
     assert!(requests.len() <= MAX_REQUESTS && requests.forgotten_for("any") >= Revision::new(2000));
     // A node that begins with a database file forgets the same.
     let mut loaded = Requests::default();
     requests.forgotten().for_each(|(user, through)| loaded.set_forgotten(user, through));
     assert!(requests.after(LogIndex::ZERO).all(|done| loaded.add(done.clone())));
     for requests in [&mut requests, &mut loaded] {
-        send(requests, full + 3000..full + 6000, level::REQUEST_SHARES);
+        send(requests, full + 3000..full + 6000);
     }
     assert_eq!(loaded.hash_sum(), requests.hash_sum());
     // Nor does anybody make the requests of another user look too old.
-    let before = requests.forgotten_for("ann\0new");
-    send(&mut requests, full + 6000..full + 9000, level::REQUEST_AGES);
-    assert_eq!(requests.forgotten_for("ann\0new"), before);
-    assert!(requests.forgotten_for("eve\0new") > before);
+    assert_eq!(requests.forgotten_for("ann\0new"), NEVER);
+    assert!(requests.forgotten_for("eve\0new") >= Revision::new(5000));
     assert_eq!(requests.forgotten_for("without a user"), requests.forgotten_for("eve\0new"));
 }
 
@@ -223,5 +209,5 @@ fn what_is_forgotten_of_each_user_is_in_the_lines_of_a_store() {
     let store = Store::assemble([block], LogIndex::new(9), Revision::new(3)).unwrap();
     let mut written = Vec::new();
     store.lines().next(&mut written);
-    assert_eq!((written.as_slice(), store.needed_level()), (text.as_bytes(), level::REQUEST_AGES));
+    assert_eq!(written, text.as_bytes());
 }

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision, level, mark};
+use lograft_types::{LeaseId, LogIndex, Revision, mark};
 
 use super::plan::Plan;
 use super::quota::Growth;
@@ -144,8 +144,7 @@ impl Store {
                 } else if let Some(refusal) = self.refuses_growth(user, |_| Growth::of_lease()) {
                     Effect::Refused(refusal)
                 } else {
-                    let is_owned = self.has_owners() && self.guard().is_some();
-                    let owner = user.filter(|_| is_owned).map_or(0, owner_id);
+                    let owner = user.filter(|_| self.guard().is_some()).map_or(0, owner_id);
                     let label = label.map(Arc::new);
                     let granted =
                         Lease { granted: index, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label };
@@ -181,11 +180,6 @@ impl Store {
         refusal
     }
 
-    /// Whether what users make is theirs.
-    const fn has_owners(&self) -> bool {
-        self.feature_level >= level::OWNER
-    }
-
     /// Carries out a command, unless it was carried out before.
     fn carry_out_once(
         &mut self,
@@ -197,7 +191,7 @@ impl Store {
     ) -> Outcome {
         let revision = self.revision;
         let refused = |refusal| Outcome { revision, effect: Effect::Refused(refusal) };
-        let id = once.id_of(user.filter(|_| self.has_owners()));
+        let id = once.id_of(user);
         let done = self.requests.get(&id, digest);
         if let Some(done) = done.or_else(|| self.done_under_other_rights(user, once, digest)) {
             mark!(RequestRepeated);
@@ -214,24 +208,23 @@ impl Store {
         }
         let revision = outcome.revision;
         // A user whose responses are long would push out the requests of all others.
-        let too_long = (self.has_owners() && outcome.effect.is_too_long())
+        let too_long = outcome
+            .effect
+            .is_too_long()
             .then(|| Outcome { revision, effect: Effect::Refused(Refusal::TooOld { forgotten: revision }) });
-        self.requests.remember(&id, index, digest, too_long.as_ref().unwrap_or(&outcome), self.feature_level);
+        self.requests.remember(&id, index, digest, too_long.as_ref().unwrap_or(&outcome));
         outcome
     }
 
-    /// What a request did that first came without its user, or with one: rights were turned on or off since then, or the
-    /// feature level has risen.
+    /// What a request did that first came without its user, or with one: rights were turned on or off since then.
     fn done_under_other_rights(
         &mut self,
         user: Option<&str>,
         once: &Once,
         digest: u64,
     ) -> Option<Result<Outcome, OtherRequest>> {
-        let has_owners = self.has_owners();
         let Self { requests, guard, .. } = self;
         match user {
-            _ if !has_owners => None,
             Some(_) => requests.get(&once.id, digest).filter(Result::is_ok),
             None => {
                 let is_user = |user: &str| guard.access().users.contains_key(user);
@@ -296,10 +289,7 @@ impl Store {
                     *listed_bytes += page.size_bytes();
                     self.touched_keys += page.items.len();
                     // A page has at least one pair, however long that is. Many of them may be too much.
-                    if !page.items.is_empty()
-                        && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes()
-                        && self.feature_level >= level::RIGHTS
-                    {
+                    if !page.items.is_empty() && *listed_bytes > MAX_RETURNED_BYTES + page.size_bytes() {
                         page = Page { more: true, ..Page::default() };
                     }
                     OpEffect::Listed(page)

@@ -4,7 +4,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, level, mark};
+use lograft_types::{LeaseId, mark};
 
 use super::Store;
 use crate::access::{Access, Right, owner_id};
@@ -66,8 +66,9 @@ impl Store {
     /// Whether a user may attach keys to a lease that is there for them. One of nobody has holders, too: they must be allowed
     /// to write its first key.
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
-        let is_guarded = lease.owner == 0 && self.feature_level() >= level::RIGHTS;
-        let (Some(access), Some(user)) = (self.guard().filter(|_| is_guarded), user) else { return true };
+        let (Some(access), Some(user)) = (self.guard().filter(|_| lease.owner == 0), user) else {
+            return true;
+        };
         let writes = |key| access.has(user, &Right::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
         access.is_operator(user) || self.attached_keys(id).next().is_none_or(writes)
     }
@@ -92,7 +93,7 @@ impl Store {
             }
             _ => true,
         };
-        if has_keys && access.lacks_for(user, command, self.feature_level()).is_none() {
+        if has_keys && access.lacks_for(user, command).is_none() {
             return None;
         }
         mark!(RightMissing);
@@ -122,19 +123,19 @@ impl Access {
     }
 
     /// The first right that a user lacks for a command, as far as the rights alone tell: a lease may have keys that they may not
-    /// write. `level`: the feature level that is in force.
+    /// write.
     ///
     /// Whether there is one is the same in every version, for ever: nodes that disagreed would diverge.
-    pub fn lacks_for(&self, user: &str, command: &Command, level: u32) -> Option<Right> {
+    pub fn lacks_for(&self, user: &str, command: &Command) -> Option<Right> {
         match command {
             Command::Set { key, .. } | Command::Delete { key, .. } => {
                 self.lacks(user, Right::Write(KeyRange::only(key)))
             }
-            Command::Txn(txn) => self.lacks_for_txn(user, txn, level),
-            Command::Grant { .. } if level >= level::RIGHTS => self.lacks(user, Right::Lease),
-            Command::Grant { .. } | Command::Revoke { .. } => None,
+            Command::Txn(txn) => self.lacks_for_txn(user, txn),
+            Command::Grant { .. } => self.lacks(user, Right::Lease),
+            Command::Revoke { .. } => None,
             Command::Access(_) => self.lacks(user, Right::Operate),
-            Command::Once(_, command) => self.lacks_for(user, command, level),
+            Command::Once(_, command) => self.lacks_for(user, command),
             // Only leaders propose these, and on behalf of nobody.
             Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) | Command::By(..) => {
                 Some(Right::Operate)
@@ -143,11 +144,11 @@ impl Access {
     }
 
     /// The same for a transaction, whichever comparisons hold.
-    pub fn lacks_for_txn(&self, user: &str, txn: &Txn, level: u32) -> Option<Right> {
+    pub fn lacks_for_txn(&self, user: &str, txn: &Txn) -> Option<Right> {
         let reads = |range: KeyRange| self.lacks(user, Right::Read(range));
         let writes = |range: KeyRange| self.lacks(user, Right::Write(range));
         let knows = |key: &Bytes| {
-            if level >= level::RIGHTS && self.knows(user, key) { None } else { reads(KeyRange::only(key)) }
+            if self.knows(user, key) { None } else { reads(KeyRange::only(key)) }
         };
         let changes = |range: KeyRange, prev_kv| {
             writes(range.clone()).or_else(|| if prev_kv { reads(range) } else { None })
@@ -175,7 +176,7 @@ impl Access {
                     Some(key) if selection.keys_only || selection.count_only => knows(key),
                     _ => reads(selection.range.clone()),
                 },
-                Op::Txn(inner) => self.lacks_for_txn(user, inner, level),
+                Op::Txn(inner) => self.lacks_for_txn(user, inner),
             })
         })
     }

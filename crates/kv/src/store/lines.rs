@@ -159,11 +159,6 @@ impl Store {
         StoreLines { store: self.clone(), last: None }
     }
 
-    /// The feature level that a reader of [`Self::lines`] needs; 0 if every version that has leases can read them. O(1).
-    pub fn needed_level(&self) -> u32 {
-        self.leases.needed_level().max(self.guard.needed_level()).max(self.requests.needed_level())
-    }
-
     /// Puts a store together from its blocks. The caller must check that [`Self::state_hash`] and [`Self::len`] are as
     /// expected.
     ///

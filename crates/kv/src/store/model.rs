@@ -5,7 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use lograft_types::{LeaseId, LogIndex, Revision, level};
+use lograft_types::{LeaseId, LogIndex, Revision};
 use twox_hash::XxHash3_128;
 
 use super::Store;
@@ -60,7 +60,6 @@ pub(crate) struct Model {
     lease_clock_ms: u64,
     /// Each with its user and id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
-    pub(crate) feature_level: u32,
     guard: Guard,
     commands: u64,
     changes: u64,
@@ -81,8 +80,7 @@ impl Model {
             return Outcome { revision: Revision::new(1 + self.changes), effect: Effect::Refused(refusal) };
         }
         let Some(once) = once else { return self.run_within_quota(user, plain) };
-        let has_owners = self.feature_level >= level::OWNER;
-        let owner = user.filter(|_| has_owners).map(str::to_owned);
+        let owner = user.map(str::to_owned);
         let key = (owner, once.id.clone());
         // Whoever had a user has none while rights are not checked, and the other way round.
         let users = &self.guard.access().users;
@@ -91,7 +89,7 @@ impl Model {
                 None => user.is_some(),
                 Some(known) => user.is_none() && users.contains_key(known),
             };
-            has_owners && is_other && *id == once.id
+            is_other && *id == once.id
         };
         let mut same = self.requests.iter().filter(|(key, (first, _))| is_same(key) && first == plain);
         if let Some((first, outcome)) = self.requests.get(&key).or_else(|| same.next().map(|(_, done)| done))
@@ -109,7 +107,7 @@ impl Model {
         let remembered = match &outcome.effect {
             Effect::Set { .. } => Effect::Set { prev: None },
             Effect::Deleted { prev: Some(_) } => Effect::Deleted { prev: Some(VersionedValue::default()) },
-            effect if has_owners && effect.is_too_long() => {
+            effect if effect.is_too_long() => {
                 Effect::Refused(Refusal::TooOld { forgotten: outcome.revision })
             }
             effect => effect.clone(),
@@ -182,8 +180,7 @@ impl Model {
             }
             &Command::Grant { lease, ttl_ms, ref label } => {
                 let granted = LogIndex::new(self.commands);
-                let is_owned = self.feature_level >= level::OWNER && self.guard.access().enabled;
-                let owner = if is_owned { user.map_or(0, owner_id) } else { 0 };
+                let owner = if self.guard.access().enabled { user.map_or(0, owner_id) } else { 0 };
                 let label = label.clone().map(Arc::new);
                 self.leases.insert(
                     lease,
@@ -248,7 +245,6 @@ impl Model {
         }
         let roles: Vec<_> = user.roles.iter().filter_map(|role| access.roles.get(role)).collect();
         let keys: Vec<_> = roles.iter().flat_map(|role| &role.keys).collect();
-        let is_new = self.feature_level >= level::RIGHTS;
         // A range that is not covered begins to be so at its start, or where a right ends.
         let may = |range: &KeyRange, is_write: bool| {
             let granted = || keys.iter().filter(|right| if is_write { right.write } else { right.read });
@@ -263,7 +259,7 @@ impl Model {
                 needed(txn, &mut needs);
                 needs.iter().all(|(range, need)| match need {
                     Need::Write => may(range, true),
-                    Need::Know if is_new && may(range, true) => true,
+                    Need::Know if may(range, true) => true,
                     Need::Know | Need::Read => may(range, false),
                 })
             }
@@ -276,7 +272,7 @@ impl Model {
             }
             Command::Grant { .. } => {
                 let writes = keys.iter().any(|right| right.write);
-                !is_new || writes || roles.iter().any(|role| role.operator || role.lease)
+                writes || roles.iter().any(|role| role.operator || role.lease)
             }
             Command::Access(_) => roles.iter().any(|role| role.operator),
             Command::Forget { .. }
@@ -310,8 +306,7 @@ impl Model {
             let role = &access.roles[role];
             role.operator || role.keys.iter().any(|right| right.write && first.starts_with(&right.prefix))
         };
-        let is_guarded = access.enabled && self.feature_level >= level::RIGHTS;
-        !is_guarded || self.leases[&lease].owner != 0 || roles.any(may)
+        !access.enabled || self.leases[&lease].owner != 0 || roles.any(may)
     }
 
     /// Why a transaction is refused, if there is a reason.

@@ -1,4 +1,3 @@
-use lograft_types::level;
 use proptest::prelude::*;
 
 use super::model::Model;
@@ -268,17 +267,11 @@ proptest! {
         after in prop::sample::select(vec!["", "a", "a/a", "ab", "zzz"]),
         limit in 1..5_u32,
         max_bytes in 0..100_usize,
-        raised_at in 0..60_usize,
     ) {
         let mut store = Store::new();
         store.remember_deletions();
         let mut model = Model::default();
-        for (at, command) in history.iter().enumerate() {
-            if at == raised_at / 2 || at == raised_at {
-                let level = if at == raised_at { level::RIGHTS } else { level::OWNER };
-                store.set_feature_level(level);
-                model.feature_level = level;
-            }
+        for command in &history {
             prop_assert_eq!(store.run(command), model.run(command));
             let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
             prop_assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
@@ -299,7 +292,6 @@ proptest! {
     fn pitfall_55_the_same_log_gives_the_same_hash_at_every_index(
         history in history(),
         clone_at in 0..60_usize,
-        raised_at in 0..60_usize,
     ) {
         let mut plain = Store::new();
         let mut cloned = Store::new();
@@ -310,10 +302,6 @@ proptest! {
             if at == clone_at {
                 kept = Some(cloned.clone());
             }
-            if at == raised_at {
-                let stores = [&mut plain, &mut cloned, &mut decoded];
-                stores.into_iter().for_each(|store| store.set_feature_level(level::RIGHTS));
-            }
             let index = plain.applied().next();
             let outcome = plain.run(command);
             prop_assert_eq!(cloned.run(command), outcome.clone());
@@ -323,10 +311,7 @@ proptest! {
         }
         // A node that was behind and applies the rest later ends in the same state.
         if let Some(mut late) = kept {
-            for (at, command) in history.iter().enumerate().skip(clone_at) {
-                if at == raised_at {
-                    late.set_feature_level(level::RIGHTS);
-                }
+            for command in history.iter().skip(clone_at) {
                 late.run(command);
             }
             prop_assert_eq!(late.state_hash(), plain.state_hash());

@@ -90,7 +90,7 @@ impl Node {
 
     /// Applies an entry. Returns how many keys it has changed or compared.
     fn apply(&mut self, entry: &Entry, effects: &mut Effects) -> Result<usize, HaltReason> {
-        match self.applier.apply(entry, &self.raft, &self.memberships, self.config.limits.long_entry_keys)? {
+        match self.applier.apply(entry, &self.raft, self.config.limits.long_entry_keys)? {
             Progress::Applied(command) => {
                 self.command_applied(entry, &command, effects);
                 return Ok(command.keys);

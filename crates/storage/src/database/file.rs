@@ -360,8 +360,8 @@ impl<F: ReadFile> Frame<'_, F> {
 
     fn defect(&self, defect: Defect) -> DatabaseError {
         match defect {
-            Defect::Newer { reason, needed } => {
-                DatabaseError::Newer { path: self.path.to_owned(), reason, needed }
+            Defect::Newer(reason) => {
+                DatabaseError::Newer { path: self.path.to_owned(), reason, needed: None }
             }
             Defect::Damaged(reason) => self.damaged(reason),
         }

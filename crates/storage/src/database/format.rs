@@ -6,14 +6,12 @@
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use lograft_types::{ClusterId, EntryId, LogIndex, MAX_MEMBERSHIP_BYTES, Membership, Revision, Term, level};
+use lograft_types::{ClusterId, EntryId, LogIndex, MAX_MEMBERSHIP_BYTES, Membership, Revision, Term};
 
 use crate::state::plausible;
 
 /// The format that this program writes, and the newest that it reads.
 pub const DATABASE_FORMAT: u32 = 2;
-/// Each version with the highest feature level that it has, the oldest first.
-const VERSIONS: [(u32, &str); 1] = [(level::CURRENT, "0.1.0")];
 /// The longest header line: the largest configuration, and room for the other fields.
 pub(super) const MAX_HEADER_BYTES: usize = MAX_MEMBERSHIP_BYTES + 512;
 /// The longest last line of a block.
@@ -58,34 +56,20 @@ pub struct DatabaseHeader {
     pub configuration: Membership,
     /// How many keys there are.
     pub keys: u64,
-    /// The feature level that a reader needs; 0 if level 7 is enough.
-    pub needed_level: u32,
 }
 
 /// Why a line is not what it should be.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Defect {
     /// A newer version of the program wrote it.
-    Newer {
-        reason: String,
-        /// A version that can read it, if it names one.
-        needed: Option<String>,
-    },
+    Newer(String),
     Damaged(String),
 }
 
-/// The part of a header that every later version understands.
-#[derive(Deserialize)]
-struct HeaderForAll {
-    needs: Option<Needs>,
-}
-
-/// What the reader of a file must know.
+/// A header field in backups of pre-release builds, which must stay restorable. It is ignored, and never written.
 #[derive(Serialize, Deserialize)]
 struct Needs {
-    /// The feature level.
     level: u32,
-    /// The first version with it.
     version: String,
 }
 
@@ -106,9 +90,7 @@ struct RawHeader {
 
 impl Defect {
     pub(super) fn of_format(format: u64) -> Self {
-        let reason =
-            format!("it has format {format}, and this version knows formats up to {DATABASE_FORMAT}");
-        Self::Newer { reason, needed: None }
+        Self::Newer(format!("it has format {format}, and this version knows formats up to {DATABASE_FORMAT}"))
     }
 }
 
@@ -129,8 +111,7 @@ impl DatabaseHeader {
             state_hash: format!("{:032x}", self.state_hash),
             configuration: self.configuration.clone(),
             keys: self.keys,
-            needs: needed(self.needed_level)
-                .map(|(level, version)| Needs { level, version: version.to_owned() }),
+            needs: None,
         })
     }
 
@@ -139,18 +120,12 @@ impl DatabaseHeader {
         if let Some(format) = newer_format(bytes) {
             return Err(Defect::of_format(format));
         }
-        if let Ok(HeaderForAll { needs: Some(Needs { level, version }) }) = serde_json::from_slice(bytes)
-            && level > level::CURRENT
-        {
-            let reason = format!("it needs feature level {level}, and this version has {}", level::CURRENT);
-            return Err(Defect::Newer { reason, needed: Some(version) });
-        }
         let raw: RawHeader = parse("the header", bytes).map_err(|defect| match defect {
             // The checksum of the first block was right, so this was written.
             Defect::Damaged(reason) if reason.starts_with("the header: unknown field") => {
                 // What is known instead would only distract.
                 let reason = reason.split(", expected").next().unwrap_or_default().to_owned();
-                Defect::Newer { reason, needed: None }
+                Defect::Newer(reason)
             }
             defect => defect,
         })?;
@@ -165,10 +140,9 @@ impl DatabaseHeader {
             state_hash: u128::from_str_radix(&raw.state_hash, 16).map_err(|_| damaged("no hash"))?,
             configuration: raw.configuration,
             keys: raw.keys,
-            needed_level: raw.needs.map_or(0, |needs| needs.level),
         };
         header.check().map_err(Defect::Damaged)?;
-        if header.encode() != bytes {
+        if raw.state_hash != format!("{:032x}", header.state_hash) {
             return Err(damaged("another spelling"));
         }
         Ok(header)
@@ -185,18 +159,8 @@ impl DatabaseHeader {
                 self.configuration.index, self.last
             ));
         }
-        if self.needed_level != 0 && needed(self.needed_level).is_none() {
-            return Err(format!("no file needs feature level {}", self.needed_level));
-        }
         self.configuration.check().map_err(|error| error.to_string())
     }
-}
-
-/// A level that a file can need, and the first version that has it.
-fn needed(level: u32) -> Option<(u32, &'static str)> {
-    let (_, version) =
-        VERSIONS.into_iter().find(|(highest, _)| (level::OWNER..=*highest).contains(&level))?;
-    Some((level, version))
 }
 
 /// Whether a file that begins with these bytes was meant to be a database file.

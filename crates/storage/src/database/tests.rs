@@ -41,7 +41,6 @@ fn header(number: u64, keys: u64) -> DatabaseHeader {
         state_hash: u128::from(number) << 64 | 5,
         configuration: Membership::first(&[member]),
         keys,
-        needed_level: 0,
     }
 }
 

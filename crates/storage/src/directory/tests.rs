@@ -36,6 +36,10 @@ fn meta() -> Meta {
     }
 }
 
+fn encoded(meta: &Meta) -> Vec<u8> {
+    with_checksum(serde_json::to_vec_pretty(meta).unwrap())
+}
+
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
 }
@@ -135,7 +139,7 @@ fn a_newer_format_a_broken_meta_and_a_lost_one_are_told_apart() {
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
     assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::NewerFormat { found: 99, .. })));
     let huge = vec![b' '; 2 << 20];
-    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 1}", b"\xff\xfe", &huge] {
+    for broken in [&b"{"[..], b"", b"[]", b"{\"format_version\": 3}", b"\xff\xfe", &huge] {
         fs::write(&path, broken).unwrap();
         assert!(matches!(Directory::open(temporary.path()), Err(DirectoryError::BrokenMeta { .. })));
     }
@@ -194,26 +198,18 @@ fn a_log_lives_in_its_directory() {
     }
 }
 
-/// Writes a meta file of format 1 as it was written then.
-fn put_old_meta(path: &Path) {
-    let old = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/format-1/meta.json");
-    fs::copy(old, path.join(META_FILE)).unwrap();
-}
-
 #[test]
-fn a_directory_of_format_1_is_taken_over_once() {
-    let temporary = tempfile::tempdir().unwrap();
-    let path = temporary.path();
-    put_old_meta(path);
-    let mut directory = Directory::open(path).unwrap();
-    let old = directory.meta().unwrap().clone();
-    assert_eq!((old.format_version, old.incarnation, old.standing), (1, 0, Standing::Member));
-    assert_eq!(directory.upgrade(77).unwrap(), Some(1));
-    assert_eq!(directory.upgrade(78).unwrap(), None, "an incarnation never changes");
-    drop(directory);
-    let directory = Directory::open(path).unwrap();
-    let expected = Meta { format_version: FORMAT_VERSION, incarnation: 77, ..old };
-    assert_eq!(directory.meta(), Some(&expected));
+fn a_directory_of_an_older_format_is_refused_and_not_changed() {
+    for format_version in 1..FORMAT_VERSION {
+        let temporary = tempfile::tempdir().unwrap();
+        let path = temporary.path();
+        let json = encoded(&Meta { format_version, ..meta() });
+        fs::write(path.join(META_FILE), &json).unwrap();
+        let error = Directory::open(path).unwrap_err();
+        assert!(matches!(error, DirectoryError::OlderFormat { .. }), "{error}");
+        assert_eq!(HostOs.list(path).unwrap(), [META_FILE]);
+        assert_eq!(fs::read(path.join(META_FILE)).unwrap(), json);
+    }
 }
 
 #[test]
@@ -246,21 +242,21 @@ fn what_a_node_is_in_its_cluster_is_rewritten_and_its_incarnation_never() {
 #[test]
 fn a_meta_file_of_a_node_without_an_id_is_damaged_unless_it_joins() {
     for (node, standing) in [(0, Standing::Member), (0, Standing::Removed), (5, Standing::Joining)] {
-        let json = serde_json::to_vec(&Meta { node_id: NodeId::new(node), standing, ..meta() }).unwrap();
+        let json = encoded(&Meta { node_id: NodeId::new(node), standing, ..meta() });
         let parsed = parse_meta(Path::new("d"), &json);
         assert!(matches!(parsed, Err(DirectoryError::BrokenMeta { .. })), "{node} {standing:?}: {parsed:?}");
     }
 }
 
 #[test]
-fn a_meta_file_whose_format_and_incarnation_do_not_fit_is_damaged() {
-    for (format, incarnation) in [(1, 5), (2, 0), (0, 0)] {
-        let json = serde_json::to_vec(&Meta { format_version: format, incarnation, ..meta() }).unwrap();
+fn a_meta_file_without_a_format_an_incarnation_or_a_checksum_is_damaged() {
+    for json in [
+        encoded(&Meta { format_version: 0, ..meta() }),
+        encoded(&Meta { incarnation: 0, ..meta() }),
+        serde_json::to_vec_pretty(&meta()).unwrap(),
+    ] {
         let parsed = parse_meta(Path::new("d"), &json);
-        assert!(
-            matches!(parsed, Err(DirectoryError::BrokenMeta { .. })),
-            "{format} {incarnation}: {parsed:?}"
-        );
+        assert!(matches!(parsed, Err(DirectoryError::BrokenMeta { .. })), "{parsed:?}");
     }
 }
 
@@ -318,7 +314,7 @@ fn a_restore_that_lost_power_at_its_end_can_be_repeated_until_a_node_starts() {
 #[test]
 fn a_flip_of_any_bit_of_the_meta_file_is_noticed_or_harmless() {
     let meta = Meta { restored_from: Some(SnapshotId { index: LogIndex::new(3), crc32c: 4 }), ..meta() };
-    let whole = with_checksum(serde_json::to_vec_pretty(&meta).unwrap());
+    let whole = encoded(&meta);
     assert_eq!(parse_meta(Path::new("d"), &whole).unwrap(), meta);
     for bit in 0..whole.len() * 8 {
         let mut bytes = whole.clone();

@@ -184,10 +184,8 @@ impl Forger {
                     _ => LogIndex::new(u64::from(told)),
                 };
                 self.committed = committed;
-                // Markers of format 1 have no commit index.
                 let payload = encode_committed(committed);
-                let payload = if told % 2 == 0 { &payload[..] } else { &[] };
-                self.put(RecordKind::SyncMarker, self.last.index, self.last.term, durable, payload, input);
+                self.put(RecordKind::SyncMarker, self.last.index, self.last.term, durable, &payload, input);
             }
             10 => {
                 let next = self.header.map_or(0, |header| header.id.wrapping_add(1));

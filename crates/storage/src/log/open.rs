@@ -31,10 +31,10 @@ impl<O: Os> Log<O> {
         Ok(FreshLog { os, dir: dir.to_owned() })
     }
 
-    /// [`Self::refresh`], then [`FreshLog::examine`], then [`ExaminedLog::open`].
+    /// [`Self::refresh`], then [`FreshLog::open`].
     ///
     /// # Errors
-    /// Those of all three.
+    /// Those of both.
     pub fn open(
         os: O,
         dir: &Path,
@@ -42,11 +42,17 @@ impl<O: Os> Log<O> {
         options: LogOptions,
         database: EntryId,
     ) -> Result<(Self, RecoveredLog), LogError> {
-        Self::refresh(os, dir)?.examine(identity, options, database)?.open()
+        Self::refresh(os, dir)?.open(identity, options, database)
     }
 
-    fn open_examined(examined: ExaminedLog<O>) -> Result<(Self, RecoveredLog), LogError> {
-        let ExaminedLog { os, dir, identity, options, database, mut found } = examined;
+    fn recover(
+        FreshLog { os, dir }: FreshLog<O>,
+        identity: Identity,
+        options: LogOptions,
+        database: EntryId,
+    ) -> Result<(Self, RecoveredLog), LogError> {
+        options.check()?;
+        let mut found = recovery::examine(&os, &dir, identity, database)?;
         let dir = dir.as_path();
         let names = os.list(dir).map_err(LogError::io("list", dir))?;
         let was_started = names.iter().any(|name| name == recovery::STARTED_FILE);
@@ -199,46 +205,22 @@ pub struct FreshLog<O: Os> {
     dir: PathBuf,
 }
 
-/// A log that was read and judged. Nothing was changed yet.
-#[derive(Debug)]
-pub struct ExaminedLog<O: Os> {
-    os: O,
-    dir: PathBuf,
-    identity: Identity,
-    options: LogOptions,
-    database: EntryId,
-    found: Scan<O::File>,
-}
-
 impl<O: Os> FreshLog<O> {
-    /// Reads and judges the log. Nothing is changed. `database` is the last entry that the database file covers, or
-    /// the origin without a file.
+    /// Opens the log, or begins it. Everything found is durable on return; a torn write at the end is cut, and an
+    /// install that was cut short is finished. A log that is refused is not changed. `database` is the last entry that
+    /// the database file covers, or the origin without a file.
     ///
     /// # Errors
     /// [`LogError::Corrupt`] when durable data is damaged or missing, [`LogError::Gap`] when the log does not reach
     /// back to the database file, [`LogError::Contradiction`], [`LogError::Newer`], [`LogError::Foreign`],
     /// [`LogError::Options`]. Any I/O error.
-    pub fn examine(
+    pub fn open(
         self,
         identity: Identity,
         options: LogOptions,
         database: EntryId,
-    ) -> Result<ExaminedLog<O>, LogError> {
-        options.check()?;
-        let Self { os, dir } = self;
-        let found = recovery::examine(&os, &dir, identity, database)?;
-        Ok(ExaminedLog { os, dir, identity, options, database, found })
-    }
-}
-
-impl<O: Os> ExaminedLog<O> {
-    /// Opens the log, or begins it. Everything found is durable on return; a torn write at the end is cut, and an
-    /// install that was cut short is finished.
-    ///
-    /// # Errors
-    /// Any I/O error.
-    pub fn open(self) -> Result<(Log<O>, RecoveredLog), LogError> {
-        Log::open_examined(self)
+    ) -> Result<(Log<O>, RecoveredLog), LogError> {
+        Log::recover(self, identity, options, database)
     }
 }
 

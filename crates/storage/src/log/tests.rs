@@ -15,7 +15,6 @@ use crate::{ReadError, RealOs};
 mod compact;
 mod crash;
 mod damage;
-mod format_1;
 
 /// A plain model of what a log must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

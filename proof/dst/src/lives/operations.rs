@@ -15,15 +15,17 @@ impl Life<'_> {
     /// Replaces the program of one node after another, while faults strike. Only then may the feature level rise, and it must.
     pub(super) fn upgrade(&mut self) -> Result<(), Violation> {
         self.recover()?;
+        // This level exists only in tests.
+        let next = level::CURRENT + 1;
         for node in self.all() {
-            self.cluster.nodes[node].feature_level = level::CURRENT;
+            self.cluster.nodes[node].feature_level = next;
             self.cluster.stop(node);
             self.cluster.start_after(node, Duration::from_millis(self.chance.below(500)));
             self.cluster.disturb(Duration::from_secs(1), self.chance)?;
         }
         self.recover()?;
         self.cluster.until("the feature level rises", |cluster| {
-            cluster.status(0).filter(|status| status.feature_level == level::CURRENT).map(drop)
+            cluster.status(0).filter(|status| status.feature_level == next).map(drop)
         })
     }
 

@@ -31,7 +31,6 @@ fn header(identity: Identity, last: EntryId) -> DatabaseHeader {
         state_hash: u128::from(last.index.get()),
         configuration: Membership::first(&[member]),
         keys: keys(last),
-        needed_level: 0,
     }
 }
 

@@ -29,7 +29,6 @@ macro_rules! numbers {
 numbers!(
     nodes,
     spare_machines,
-    old_version_us,
     promote_after_ms,
     deletions_age_ms,
     window_bytes,

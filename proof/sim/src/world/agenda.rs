@@ -114,10 +114,6 @@ pub(super) enum Happening {
     Replace {
         at: usize,
     },
-    /// The newer version is installed.
-    Upgrade {
-        at: usize,
-    },
     /// The leader is cut off so that the favourite can lead again, unless the favourite leads already.
     Overthrow {
         favourite: usize,

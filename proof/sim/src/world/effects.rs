@@ -108,7 +108,6 @@ impl World<'_> {
                 "votes for {vote} in term {term} without a request"
             );
         }
-        self.check_first_configuration(at, &write)?;
         self.checks.writes(id, self.machines[at].disk.handed_in(), &write.entries)?;
         self.machines[at].disk.hand_in(Order::Write(write));
         self.plan_append(at);

@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 
 use lograft_node::{AppendRequest, Envelope, Event, PeerRequest, Refusal};
 use lograft_raft::{ReplyTo, RequestVote, Response};
-use lograft_types::{
-    Entry, EntryId, EntryKind, Identity, LogIndex, LogWrite, Member, Membership, NodeId, level,
-};
+use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, LogWrite, Member, Membership, NodeId};
 
 use super::faults::Fall;
 use super::machines::Link;
@@ -148,8 +146,6 @@ impl World<'_> {
             }
             // A message from its former life arrived only just now.
             Err(Refusal::RunsTwice { .. }) => {}
-            // An old version that leads cannot make configurations in truth. This one did, and must be upgraded first.
-            Err(Refusal::TooOld { .. }) if self.now_us < self.machines[at].old_until_us => {}
             Err(Refusal::Removed { index, .. }) => self.tell_of_removal(at, index)?,
             Err(refusal) => {
                 return Err(Violation::new(format!("n{} says {refusal} to n{}", far + 1, at + 1)));
@@ -324,35 +320,6 @@ impl World<'_> {
             Exchange { at, asker: leader, named: None, transfer: None, sender: Sender::SecondLeader };
         self.exchanges.insert(reply_to, exchange);
         self.post(at, Event::PeerRequest { envelope, reply_to, request: PeerRequest::Append(heartbeat) });
-    }
-
-    /// The newer version is installed on a machine, and started.
-    pub(super) fn upgrade(&mut self, at: usize) -> Result<(), Violation> {
-        self.machines[at].old_until_us = 0;
-        if self.machines[at].node.is_some() && self.machines[at].feature_level < level::MEMBERSHIP {
-            self.note(|| format!("n{} is upgraded", at + 1));
-            self.stop(at)?;
-        }
-        Ok(())
-    }
-
-    /// A leader appends the first configuration only if everybody else understands it.
-    pub(super) fn check_first_configuration(&self, at: usize, write: &LogWrite) -> Result<(), Violation> {
-        let machine = &self.machines[at];
-        let leads = machine.node.as_ref().is_some_and(|node| node.raft().is_leader());
-        let holds_one =
-            |entries: &[Entry]| entries.iter().any(|entry| entry.kind == EntryKind::Configuration);
-        let is_first = self.configuration().index == LogIndex::ZERO
-            && holds_one(&write.entries)
-            && !holds_one(machine.disk.handed_in().entries());
-        let mut others = self.machines.iter().filter(|other| other.identity.node != machine.identity.node);
-        let older = others.find(|other| leads && is_first && other.old_until_us > self.now_us);
-        ensure!(
-            older.is_none(),
-            "a configuration for {:?}, which runs an older version",
-            older.map(|at| &at.name)
-        );
-        Ok(())
     }
 }
 

@@ -37,10 +37,6 @@ pub(crate) struct Machine {
     pub(super) is_new: bool,
     /// The disk has lost entries that its node had acknowledged.
     pub(super) has_forgotten: bool,
-    /// Until then it runs an older version.
-    pub(super) old_until_us: u64,
-    /// What its node understands, in this life.
-    pub(super) feature_level: u32,
     /// The peers that its node is linked with.
     pub(super) links: BTreeMap<NodeId, Link>,
     /// The nodes that have introduced themselves to its node in this life, with the index of the entry that added each.
@@ -96,8 +92,6 @@ impl Machine {
             is_used: false,
             is_new: false,
             has_forgotten: false,
-            old_until_us: 0,
-            feature_level: 0,
             links: BTreeMap::new(),
             introduced: BTreeMap::new(),
             life: 0,
@@ -134,7 +128,7 @@ impl Machine {
             name: self.name.clone(),
             client_urls: Vec::new(),
             peer_urls: vec![self.url.clone()],
-            feature_level: self.feature_level,
+            feature_level: level::CURRENT,
             incarnation: self.incarnation,
             added_index: self.added_index,
             run_id: self.life + 1,
@@ -214,8 +208,6 @@ impl World<'_> {
         machine.window = window;
         machine.ticks = 0;
         machine.node = Some(Node::new(config, database, recovered, &report));
-        let is_old = self.now_us < machine.old_until_us;
-        machine.feature_level = if is_old { level::INSTALL } else { level::CURRENT };
         let life = machine.life;
         self.checks.born(machine.identity.node, machine.incarnation);
         let tick_us = TICK_MS * 1000;

@@ -35,7 +35,6 @@ impl World<'_> {
             }
         }
         for at in 0..self.machines.len() {
-            self.upgrade(at)?;
             if self.machines[at].flush_will_fail || self.machines[at].disk_stops {
                 self.fall_after_log_failure(at)?;
             }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use lograft_types::level;
 use proptest::prelude::*;
 
 use super::*;
@@ -304,7 +303,6 @@ proptest! {
     ) {
         let mut store = Store::new();
         store.remember_deletions();
-        store.set_feature_level(level::OWNER);
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }

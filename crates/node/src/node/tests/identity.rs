@@ -109,7 +109,7 @@ fn a_leader_that_is_removed_is_obeyed_until_another_leads() {
     let members = of_three().node.memberships.members()[..2].to_vec();
     let without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = of_three();
-    bench.turn([handshake(N3, level::MEMBERSHIP)]);
+    bench.turn([handshake(N3, level::CURRENT)]);
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n3)], 2));
     assert_eq!(bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2)), None);
     bench.peer(N2, append(N2, 2, (1, 2), Vec::new(), 2));

@@ -453,7 +453,6 @@ fn header(store: &Store) -> DatabaseHeader {
         state_hash: store.state_hash(),
         configuration: membership(),
         keys: store.len() as u64,
-        needed_level: store.needed_level(),
     }
 }
 

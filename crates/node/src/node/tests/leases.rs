@@ -39,13 +39,10 @@ fn granted(ttl_ms: u64) -> Bench {
 fn leader_of_three(ttl_ms: u64) -> Bench {
     let mut bench = of_three();
     bench.elect();
-    // As a peer sends it: this cluster has no configuration, and so no feature level, yet.
-    let request = ForwardRequest::Write(Command::Grant { lease: LEASE, ttl_ms, label: None }.encode());
-    bench.turn([Event::Forwarded { token: ForwardToken(0), request, timeout_ms: 5000 }]);
+    bench.ask(grant(ttl_ms));
     bench.persist();
     bench.acknowledge(N2);
     assert!(exists(&bench));
-    bench.forward_responses.clear();
     bench
 }
 

@@ -15,6 +15,8 @@ fn says_where(from: NodeId, url: &str) -> Event {
     let introduction = Introduction {
         name: format!("n{}", from.get()),
         peer_urls: vec![url.to_owned()],
+        // Each URL is that of another process.
+        run_id: url.bytes().map(u64::from).sum(),
         ..Introduction::default()
     };
     Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
@@ -36,7 +38,7 @@ fn the_first_turn_says_who_the_peers_are_and_later_ones_do_not_repeat_it() {
     bench.turn([]);
     assert_eq!(told(&mut bench), Some(vec![N2, N3]));
     bench.ticks(10);
-    bench.turn([handshake(N2, level::INSTALL)]);
+    bench.turn([handshake(N2, level::CURRENT)]);
     leads(&mut bench, N2, 1);
     leads(&mut bench, N3, 2);
     assert_eq!(told(&mut bench), None, "nothing has changed");
@@ -98,9 +100,9 @@ fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node
 #[test]
 fn the_link_to_a_leader_outside_the_configuration_follows_what_it_says() {
     let mut bench = of_three();
-    bench.turn([handshake(N4, level::INSTALL)]);
+    bench.turn([handshake(N4, level::CURRENT)]);
     leads(&mut bench, N4, 1);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "an older version does not say where it is");
+    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "it has announced no URL");
     for url in ["http://n4:1", "http://n4:2"] {
         bench.turn([says_where(N4, url)]);
         assert_eq!(bench.peers.take().map(|peers| peers[2].peer_urls.clone()), Some(vec![url.to_owned()]));

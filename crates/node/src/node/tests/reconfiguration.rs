@@ -1,8 +1,8 @@
 //! How the members change, and how such requests are answered.
 
 use bytes::Bytes;
-use lograft_kv::{AccessChange, Command, Signer};
-use lograft_types::{Entry, EntryId, EntryKind, LeaseId, MemberChange, Membership, Term, level};
+use lograft_kv::Command;
+use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
 
 use super::*;
 use crate::memberships::{Memberships, decode};
@@ -13,7 +13,7 @@ const REVISION_GAP: u64 = 1 << 40;
 mod disks;
 mod levels;
 
-/// n1 of three leads, the others have everything, and all have said that they understand configurations.
+/// n1 of three leads, the others have everything, and all have announced their feature level.
 fn leading() -> Bench {
     let mut bench = of_three();
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);

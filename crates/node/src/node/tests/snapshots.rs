@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_storage::record_size_bytes;
-use lograft_types::{Entry, EntryId, EntryKind, Member, Term, level};
+use lograft_types::{Entry, EntryId, EntryKind, Member, Term};
 
 use super::*;
 use crate::snapshots::turn_among_replicas;
@@ -448,47 +448,27 @@ fn pitfall_41_what_an_installed_file_covers_is_compacted_only_when_it_is_durable
     assert_eq!(bench.compact, Some(LogIndex::new(3)));
 }
 
-/// A node of three with two files, a member of feature level 1, and entries of this size after the older file.
-fn beside_an_old_member(size_bytes: u32) -> Bench {
+#[test]
+fn a_transfer_that_is_given_up_releases_nothing_that_another_one_needs() {
     let mut entries: Vec<Entry> = (1..=20).map(nth).collect();
     entries.iter_mut().skip(10).for_each(|entry| entry.payload = Bytes::new());
     let mut recovered = recovered(1, &entries);
-    recovered.entries.iter_mut().skip(10).for_each(|meta| meta.size_bytes = size_bytes);
+    recovered.entries.iter_mut().skip(10).for_each(|meta| meta.size_bytes = 1 << 27);
     recovered.committed = LogIndex::new(20);
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
     let database = StartState { store: store_at(20), membership: Membership::first(&members), files };
     let mut bench = Bench::started(database, recovered, Limits::default());
-    bench.turn([handshake(N3, 1)]);
-    bench
-}
-
-#[test]
-fn entries_are_held_for_a_member_that_takes_no_files_within_a_bound() {
-    let mut bench = beside_an_old_member(1000);
-    bench.ticks(100);
-    assert_eq!(bench.compact, None, "a follower does not know what the old member has");
-    bench.turn([handshake(N3, level::INSTALL)]);
-    bench.ticks(100);
-    assert!(bench.compact.is_some(), "it was upgraded");
-
-    let mut bench = beside_an_old_member(1 << 27);
-    bench.ticks(100);
-    assert!(bench.compact.is_some(), "10 entries of 128 MiB are more than a member may hold");
-}
-
-#[test]
-fn who_is_given_up_releases_nothing_that_others_need() {
-    let mut bench = beside_an_old_member(1 << 27);
+    bench.node.snapshots.start_transfer(N3, info(id(5)), view!(bench.node));
     bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));
     bench.ticks(100);
-    let tail = bench.compact.expect("the old member is given up");
+    let tail = bench.compact.expect("10 entries of 128 MiB are more than n3 may hold");
     assert!(tail <= LogIndex::new(10));
     for index in [18, 20] {
         bench.node.snapshots.installed(info(id(index)), view!(bench.node), &bench.node.credit);
     }
     bench.ticks(100);
-    assert_eq!(bench.compact, Some(LogIndex::new(15)), "the transfer is not");
+    assert_eq!(bench.compact, Some(LogIndex::new(15)), "the entries for n2 are held");
 }
 
 #[test]

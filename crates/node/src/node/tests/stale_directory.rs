@@ -7,7 +7,7 @@ use super::*;
 #[test]
 fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_acknowledged() {
     let mut bench = of_three();
-    bench.turn([handshake(N2, level::MEMBERSHIP)]);
+    bench.turn([handshake(N2, level::CURRENT)]);
     assert_eq!(bench.node.watermark_of(N2), DiskWatermark::default());
     bench.elect();
     bench.ask(set("k", "v"));
@@ -25,7 +25,7 @@ fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_ack
 #[test]
 fn a_pre_vote_says_nothing_about_the_disk() {
     let mut bench = of_three();
-    bench.turn([handshake(N2, level::MEMBERSHIP)]);
+    bench.turn([handshake(N2, level::CURRENT)]);
     let vote = |term, pre_vote| PeerRequest::Vote {
         candidate: N2,
         vote: lograft_raft::RequestVote {
@@ -113,10 +113,6 @@ fn a_follower_refuses_a_copy_as_long_as_it_has_a_link_to_the_original_and_says_w
     let refused = bench.node.meet(N2, &says(2), &DiskWatermark::default());
     assert!(matches!(refused, Err(Refusal::RunsTwice { .. })), "{refused:?}");
     assert!(bench.node.meet(N2, &says(1), &DiskWatermark::default()).is_ok(), "it is the same process");
-    assert!(
-        bench.node.meet(N2, &says(0), &DiskWatermark::default()).is_ok(),
-        "an older version does not say which process it is"
-    );
     bench.turn([Event::CopyRefused { from: N2, introduction: says(2) }]);
     assert_eq!(of_n2(&bench).copy_urls, says(2).client_urls);
     assert_eq!(of_n2(&bench).client_urls, says(1).client_urls);

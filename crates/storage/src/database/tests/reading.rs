@@ -1,7 +1,5 @@
 //! Files that are damaged, crafted, or from another cluster.
 
-use lograft_types::level;
-
 use super::*;
 
 /// Opens and verifies bytes as a file.
@@ -196,12 +194,6 @@ fn a_file_of_a_newer_version_is_no_damage_and_says_what_can_read_it() {
     let format = "it has format 3, and this version knows formats up to 2: use a newer lograft";
     newer(&with_header("\"format\":2", "\"format\":3"), format);
     newer(b"{\"format\":3,\"anything\":\"else", format);
-    let (level, own) = (level::CURRENT + 1, level::CURRENT);
-    let needs = format!(r#""keys":2,"needs":{{"level":{level},"version":"0.9.0","more":1}},"other":[]"#);
-    newer(
-        &with_header("\"keys\":2", &needs),
-        &format!("it needs feature level {level}, and this version has {own}: use lograft 0.9.0 or newer"),
-    );
     let error = verify(&with_header("\"cluster\":7,", "\"cluster\":7,\"zone\":1,")).unwrap_err();
     assert!(matches!(error, DatabaseError::Newer { .. }) && error.to_string().contains("`zone`"), "{error}");
     assert!(refused(b"{\"format\":99999999999999999999999}\n").contains("damaged"));
@@ -211,15 +203,10 @@ fn a_file_of_a_newer_version_is_no_damage_and_says_what_can_read_it() {
 }
 
 #[test]
-fn a_header_says_what_its_reader_needs_in_one_way() {
-    let with = |needs: &str| verify(&with_header("\"keys\":2", &format!("\"keys\":2,\"needs\":{needs}")));
-    assert_eq!(
-        with("{\"level\":9,\"version\":\"0.1.0\"}").map(drop).map_err(|error| error.to_string()),
-        Ok(())
-    );
-    for other in ["{\"level\":8,\"version\":\"0.1.0\"}", "{\"level\":9,\"version\":\"0.2.0\"}", "null"] {
-        let refused = with(other).unwrap_err();
-        assert!(matches!(refused, DatabaseError::Damaged { .. }), "{other}: {refused}");
+fn the_level_in_the_header_of_a_pre_release_backup_is_ignored() {
+    for level in 9..=13 {
+        let needs = format!(r#""keys":2,"needs":{{"level":{level},"version":"0.1.0"}}"#);
+        verify(&with_header("\"keys\":2", &needs)).unwrap();
     }
 }
 
@@ -313,13 +300,4 @@ fn an_encoder_does_not_care_how_lines_are_grouped() {
     assert_eq!(encode(&[a, b, c]), one);
     assert_eq!(encode(&[a, &[b, c].concat()]), one);
     verify(&one.0).unwrap();
-}
-
-#[test]
-fn a_file_can_say_that_it_needs_any_level_that_a_state_may_need() {
-    for needed_level in level::OWNER..=level::CURRENT {
-        let line = DatabaseHeader { needed_level, ..header(20, 2) }.encode();
-        let needs = format!(r#""needs":{{"level":{needed_level},"#);
-        assert!(String::from_utf8(line).unwrap().contains(&needs), "{needed_level}");
-    }
 }

@@ -1,16 +1,19 @@
 //! What members have to say about themselves before something new is in force.
 
 use super::*;
+use crate::feature_level::NEXT_LEVEL_KEY;
+
+/// A feature level that exists only in tests.
+const NEXT: u32 = level::CURRENT + 1;
 
 #[test]
-fn the_first_configuration_waits_until_every_member_has_said_that_it_takes_such_entries() {
+fn the_first_configuration_waits_until_every_member_has_announced_its_level() {
     let mut bench = of_three();
     bench.turn([handshake(N2, level::CURRENT)]);
     bench.elect();
     let early = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    assert!(why_not(&bench, early).ends_with("start or upgrade n3"), "{}", why_not(&bench, early));
-    bench.turn([handshake(N3, level::MEMBERSHIP - 1)]);
-    assert_eq!(appended(&bench), [], "n3 runs an older version");
+    assert!(why_not(&bench, early).ends_with("start n3"), "{}", why_not(&bench, early));
+    assert_eq!(appended(&bench), []);
     bench.turn([handshake(N3, level::CURRENT)]);
     let [first] = &appended(&bench)[..] else { panic!("one configuration") };
     assert_eq!((first.index, first.feature_level), (LogIndex::new(2), level::CURRENT));
@@ -46,75 +49,52 @@ fn the_status_shows_who_is_known_by_which_directory() {
 }
 
 #[test]
-fn the_feature_level_rises_when_every_member_has_announced_more_and_the_others_are_refused() {
-    let mut bench = leading();
-    let mut older = bench.node.memberships.latest().clone();
-    older.feature_level = level::TXN - 1;
-    older.members.iter_mut().for_each(|member| member.feature_level = level::TXN - 1);
-    bench.node.memberships = Memberships::new(older, []);
-    bench.turn([handshake(N3, level::TXN - 1)]);
-    let before = appended(&bench).len();
+fn a_command_of_the_base_level_is_accepted_before_the_first_configuration() {
+    let mut bench = of_three();
+    bench.elect();
+    let accepted = bench.ask(ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Disable)));
     everybody_has_it(&mut bench);
-    assert_eq!(appended(&bench).len(), before, "n3 runs an older version");
-    let txn = || {
-        let success = vec![lograft_kv::Op::Delete { key: Bytes::from_static(b"k"), prev_kv: false }];
-        ClientRequest::Write(Command::Txn(lograft_kv::Txn { success, ..Default::default() }))
-    };
-    let rights = ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Enable));
-    for request in [txn(), rights] {
-        let early = bench.ask(request);
-        assert_eq!(bench.error(early), Some(&RequestError::NotUnderstood { members: "n3".to_owned() }));
-    }
+    assert_eq!(appended(&bench), []);
+    assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
+}
 
-    bench.turn([handshake(N3, level::CURRENT)]);
+#[test]
+fn the_cluster_level_rises_once_every_member_is_upgraded_and_then_lower_levels_are_refused() {
+    let mut bench = leading();
+    let before = appended(&bench).len();
+    let refusal = |bench: &mut Bench| {
+        let token = bench.ask(set(NEXT_LEVEL_KEY, "v"));
+        match bench.error(token) {
+            Some(RequestError::NotUnderstood { members }) => members.clone(),
+            other => panic!("{other:?}"),
+        }
+    };
+    bench.node.config.feature_level = NEXT;
+    assert_eq!(refusal(&mut bench), "n2, n3");
+    bench.turn([handshake(N2, NEXT)]);
+    everybody_has_it(&mut bench);
+    assert_eq!(appended(&bench).len(), before, "n3 is not upgraded yet");
+    assert_eq!(refusal(&mut bench), "n3");
+
+    bench.turn([handshake(N3, NEXT)]);
+    assert_eq!(refusal(&mut bench), "every member", "the new level is not committed yet");
     everybody_has_it(&mut bench);
     everybody_has_it(&mut bench);
     let [joint, last] = &appended(&bench)[before..] else { panic!("{:?}", appended(&bench)) };
     assert!(joint.is_joint() && !last.is_joint());
     for membership in [joint, last] {
-        assert_eq!(membership.feature_level, level::CURRENT);
-        assert!(membership.members.iter().all(|member| member.feature_level == level::CURRENT));
+        assert_eq!(membership.feature_level, NEXT);
+        assert!(membership.members.iter().all(|member| member.feature_level == NEXT));
     }
-    let taken = bench.ask(txn());
+    let accepted = bench.ask(set(NEXT_LEVEL_KEY, "v"));
     everybody_has_it(&mut bench);
-    assert!(matches!(bench.response_to(taken), Some(Ok(_))), "everybody understands it");
-    let last = bench.node.memberships.latest().clone();
-    let says = |feature_level| {
+    assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
+
+    let announces = |feature_level| {
         let incarnation = last.member(N3).expect("a member").incarnation;
         Introduction { feature_level, incarnation, ..Introduction::default() }
     };
-    assert!(bench.node.meet(N3, &says(level::CURRENT), &DiskWatermark::default()).is_ok());
-    let refused = bench.node.meet(N3, &says(level::CURRENT - 1), &DiskWatermark::default());
+    assert!(bench.node.meet(N3, &announces(NEXT), &DiskWatermark::default()).is_ok());
+    let refused = bench.node.meet(N3, &announces(level::CURRENT), &DiskWatermark::default());
     assert!(matches!(refused, Err(Refusal::TooOld { .. })), "{refused:?}");
-}
-
-#[test]
-fn a_lease_gets_its_owner_only_once_every_member_knows_owners() {
-    let mut bench = leading();
-    let mut older = bench.node.memberships.latest().clone();
-    older.feature_level = level::OWNER - 1;
-    older.members.iter_mut().for_each(|member| member.feature_level = level::OWNER - 1);
-    bench.node.memberships = Memberships::new(older, []);
-    bench.turn([handshake(N3, level::OWNER - 1)]);
-    let name = || "root".to_owned();
-    let operator = lograft_kv::Role { operator: true, ..Default::default() };
-    for change in [
-        AccessChange::SetRole { name: name(), role: operator },
-        AccessChange::SetUser { name: name(), roles: [name()].into() },
-        AccessChange::Enable,
-    ] {
-        bench.ask(ClientRequest::Write(Command::Access(change)));
-        everybody_has_it(&mut bench);
-    }
-    let owner = |bench: &mut Bench, lease| {
-        let grant = Command::Grant { lease, ttl_ms: 1_000_000, label: None };
-        bench.ask(ClientRequest::Write(Command::By(Signer::User(name()), Box::new(grant))));
-        everybody_has_it(bench);
-        bench.node.store().lease(lease).expect("it was granted").owner
-    };
-    assert_eq!(owner(&mut bench, LeaseId::new(1)), 0, "n3 would not know whose it is");
-    bench.turn([handshake(N3, level::OWNER)]);
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
-    assert_eq!(owner(&mut bench, LeaseId::new(2)), lograft_kv::owner_id("root"));
 }
