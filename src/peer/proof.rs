@@ -24,7 +24,6 @@ use super::dialer::Dialer;
 use crate::actor::{NodeHandle, PeerHandle};
 use crate::observe::sanitize::sanitize;
 use crate::peer::join;
-use crate::peer::wire::PROTOCOL;
 use crate::shared_answer::SharedAnswer;
 use crate::tls::Certificate;
 
@@ -273,6 +272,7 @@ mod tests {
 
     use super::*;
     use crate::peer::testing::{self, IDENTITY, INCARNATION, Says};
+    use crate::peer::wire::PROTOCOL;
 
     /// What somebody proves whose certificate has this name.
     fn proof(name: SanType, usage: ExtendedKeyUsagePurpose) -> Proof {

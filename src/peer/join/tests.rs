@@ -229,7 +229,8 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
 
 #[tokio::test]
 async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol() {
-    use crate::peer::testing::{self, PEER, Says};
+    use crate::peer::testing::{self, Says};
+    const PEER: NodeId = NodeId::new(2);
     let peer = testing::peer(Says { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
     let others = vec![("n2".to_owned(), peer.url.clone())];
     let answers = Newcomer { others, ..newcomer(None) }.ask_all().await;

@@ -300,7 +300,7 @@ async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
 }
 
 #[tokio::test]
-async fn a_peer_of_another_protocol_is_told_to_move_by_backup_and_restore() {
+async fn a_peer_of_another_protocol_is_refused_with_advice_to_back_up_and_restore() {
     let (mut client, mut lane) = open(Limits::default()).await;
     let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
     // Pre-release builds send no protocol version, and feature level 13.

@@ -247,7 +247,6 @@ fn the_usual_sets_take_the_short_way() {
 }
 
 proptest! {
-    /// Nodes of an older version know only the long way.
     #[test]
     fn the_short_way_decodes_nothing_differently(json in almost_plain_sets()) {
         prop_assert_eq!(Command::decode(&json), Command::decode_any(&json));
