@@ -32,7 +32,7 @@ use lograft_kv::{Command, KeyRange, Store};
 use lograft_node::{Node, SnapshotOrder};
 use lograft_raft::NoTerm;
 use lograft_storage::database::DatabaseHeader;
-use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Member, Membership, NodeId, Term};
+use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Member, NodeId, Term};
 
 use configurations::Configurations;
 pub(super) use leaving::{Leaving, Named};

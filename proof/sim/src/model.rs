@@ -12,7 +12,7 @@ use lograft_kv::{
     Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Signer, Sort, Txn, TxnEffect,
     VersionedValue,
 };
-use lograft_types::{LeaseId, LogIndex, Membership, Revision};
+use lograft_types::{LeaseId, LogIndex, Revision};
 
 /// The store at every revision.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use lograft_node::{AppendRequest, Envelope, Event, PeerRequest, Refusal};
 use lograft_raft::{ReplyTo, RequestVote, Response};
-use lograft_types::{Entry, EntryId, EntryKind, Identity, LogIndex, LogWrite, Member, Membership, NodeId};
+use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, Membership, NodeId};
 
 use super::faults::Fall;
 use super::machines::Link;

@@ -1,11 +1,10 @@
 //! How the members change, and how such requests are answered.
 
-use bytes::Bytes;
 use lograft_kv::Command;
 use lograft_types::{Entry, EntryId, EntryKind, MemberChange, Membership, Term, level};
 
 use super::*;
-use crate::memberships::{Memberships, decode};
+use crate::memberships::decode;
 
 /// The least distance between the revision of a backup and that of the restored cluster.
 const REVISION_GAP: u64 = 1 << 40;
