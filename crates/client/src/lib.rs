@@ -66,7 +66,7 @@ pub use lease::Lease;
 pub use lock::Lock;
 pub use lograft_net::tls::TlsFiles;
 pub use lograft_net::{HttpUrl, tls};
-pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, NEEDS_UPGRADE, OUTCOME, v1};
+pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
 pub use lograft_types::token;
 pub use watch::Watch;
 

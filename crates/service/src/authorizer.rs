@@ -84,9 +84,9 @@ impl Permission<'_> {
         let missing = match self {
             Self::Authenticated => None,
             Self::Read(range) => access.lacks(user, Right::Read(range.clone())),
-            Self::Txn(txn) => access.lacks_for_txn(user, txn, lograft_types::level::RIGHTS),
+            Self::Txn(txn) => access.lacks_for_txn(user, txn),
             Self::Write(command) => access
-                .lacks_for(user, command, lograft_types::level::RIGHTS)
+                .lacks_for(user, command)
                 .or_else(|| access.lacks_any_write(user, command)),
             Self::GrantLeases => access.lacks(user, Right::Lease),
             Self::Observe => access.lacks(user, Right::Observe),

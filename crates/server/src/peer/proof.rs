@@ -274,6 +274,7 @@ mod tests {
 
     use super::*;
     use crate::peer::testing::{self, IDENTITY, INCARNATION, Says};
+    use crate::peer::wire::PROTOCOL;
 
     /// What somebody proves whose certificate has this name.
     fn proof(name: SanType, usage: ExtendedKeyUsagePurpose) -> Proof {
@@ -352,7 +353,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_that_says_nothing_costs_no_more_than_one_wait() {
-        let lagging = testing::peer(Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5) }).await;
+        let lagging = testing::peer(Says {
+            in_handshake: NodeId::new(5),
+            with_votes: NodeId::new(5),
+            protocol: PROTOCOL,
+        })
+        .await;
         let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let silent = format!("http://{}", silent.local_addr().unwrap());
         let mut proof = proof(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
@@ -371,7 +377,7 @@ mod tests {
 
     #[tokio::test]
     async fn pitfall_88_members_that_lag_refuse_a_new_one_only_as_a_majority() {
-        let says = Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5) };
+        let says = Says { in_handshake: NodeId::new(5), with_votes: NodeId::new(5), protocol: PROTOCOL };
         let lagging = testing::peer(says).await;
         let member = |id: u64, url: &str| Member {
             id: NodeId::new(id),
