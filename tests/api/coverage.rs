@@ -1,0 +1,83 @@
+//! Checks that the tables use every method, request field and enum value in the descriptors.
+
+use std::collections::BTreeSet;
+
+use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, Value};
+
+use crate::call::{Call, methods};
+use crate::{permissions, watches, writes};
+
+/// Collects the fields that a message can contain, and the enum values other than the default.
+fn declared(message: &MessageDescriptor, names: &mut BTreeSet<String>) {
+    for field in message.fields() {
+        match (names.insert(field.full_name().to_owned()), field.kind()) {
+            (true, Kind::Message(inner)) => declared(&inner, names),
+            (true, Kind::Enum(of)) => names.extend(of.values().skip(1).map(|v| v.full_name().to_owned())),
+            _ => {}
+        }
+    }
+}
+
+/// Collects the fields and enum values that a message does contain.
+fn used(message: &DynamicMessage, names: &mut BTreeSet<String>) {
+    for (field, value) in message.fields() {
+        names.insert(field.full_name().to_owned());
+        for item in value.as_list().unwrap_or(std::slice::from_ref(value)) {
+            match (item, field.kind()) {
+                (Value::Message(inner), _) => used(inner, names),
+                (Value::EnumNumber(number), Kind::Enum(of)) => {
+                    names.extend(of.get_value(*number).map(|value| value.full_name().to_owned()));
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Asserts that the calls use everything but `irrelevant`. An entry that ends with a dot matches as a prefix.
+#[track_caller]
+fn assert_covers(calls: impl IntoIterator<Item = Call>, irrelevant: &[&str]) {
+    let matches = |entry: &str, name: &str| {
+        let name = name.trim_start_matches("lograft.v1.");
+        name == entry || entry.ends_with('.') && name.starts_with(entry)
+    };
+    let (mut all, mut covered) = (BTreeSet::new(), BTreeSet::new());
+    for method in methods() {
+        all.insert(method.full_name().to_owned());
+        if !irrelevant.iter().any(|entry| matches(entry, method.full_name())) {
+            declared(&method.input(), &mut all);
+        }
+    }
+    for (_, call) in calls.into_iter().flat_map(|call| call.encodings()) {
+        covered.insert(call.method.full_name().to_owned());
+        used(&call.message, &mut covered);
+    }
+    let mut missing: Vec<_> = all.difference(&covered).collect();
+    for entry in irrelevant {
+        assert!(missing.iter().any(|name| matches(entry, name)), "{entry} is covered, or does not exist");
+    }
+    missing.retain(|name| !irrelevant.iter().any(|entry| matches(entry, name)));
+    assert!(missing.is_empty(), "add a case for each of these, or list it as irrelevant: {missing:#?}");
+}
+
+#[test]
+fn the_permission_table_covers_the_api() {
+    let only_in_responses = ["Role.used", "User.tokens", "Token.created_s", "Token.expires_s"];
+    assert_covers(permissions::cases("position").into_iter().map(|case| case.call), &only_in_responses);
+}
+
+#[test]
+fn the_write_table_covers_all_writes_of_keys() {
+    let reads = ["Kv.Get", "Kv.List", "Kv.Watch", "GetRequest.serializable", "ListRequest."];
+    let other_services = ["Lease.", "Cluster.", "Auth."];
+    let calls = writes::cases().into_iter().map(|case| case.call(1, Some("id")));
+    assert_covers(calls, &[&reads[..], &other_services].concat());
+}
+
+#[test]
+fn the_watch_table_covers_all_options() {
+    let other_methods = ["Kv.Get", "Kv.Set", "Kv.Delete", "Kv.List", "Kv.DeleteRange", "Kv.Txn"];
+    let other_services = ["Lease.", "Cluster.", "Auth."];
+    let calls = watches::cases().into_iter().map(|(call, _)| watches::resumed(&call, "position"));
+    assert_covers(calls, &[&other_methods[..], &other_services].concat());
+}

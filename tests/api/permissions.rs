@@ -1,0 +1,492 @@
+//! Every request shape against each missing permission.
+//!
+//! The protected keys begin with `k`. Whatever a denied caller must not learn contains the word `secret`.
+
+use std::collections::BTreeMap;
+
+use lograft::client::token;
+use lograft::proto::v1;
+use tonic::Code;
+
+use crate::call::{Call, Protocol, call, coin, product};
+use crate::cluster::{Cluster, SAMPLE, digest};
+use crate::endpoint::{Endpoint, Failure, code};
+
+/// A set of the permissions below.
+type Permissions = u8;
+
+const READ: Permissions = 1;
+const WRITE: Permissions = 1 << 1;
+/// Read and write unprotected keys, and the first key of the protected range.
+const OTHER_KEYS: Permissions = 1 << 2;
+const LEASE: Permissions = 1 << 3;
+const BACKUP: Permissions = 1 << 4;
+const OBSERVE: Permissions = 1 << 5;
+const OPERATE: Permissions = 1 << 6;
+const ALL: Permissions = (1 << 7) - 1;
+
+/// The fields of a role for each permission, in the order of their bits.
+const ROLE_FIELDS: [&str; 7] = [
+    "keys{prefix:'k' read:true}",
+    "keys{prefix:'k' write:true}",
+    "keys{prefix:'other' read:true write:true} keys{prefix:'k/a' read:true write:true}",
+    "lease:true",
+    "backup:true",
+    "observer:true",
+    "operator:true",
+];
+
+/// The caller needs at least one permission from each of these sets.
+type Needs = &'static [Permissions];
+
+const ANY_USER: Needs = &[];
+const READS: Needs = &[READ];
+const WRITES: Needs = &[WRITE];
+const READS_AND_WRITES: Needs = &[READ, WRITE];
+/// Everything about a key except its value.
+const METADATA: Needs = &[READ | WRITE];
+
+const SEED: &str = "
+    success{set{key:'k/a' value:'secret'}}
+    success{set{key:'k/key' value:'secret'}}
+    success{set{key:'k/secret' value:'secret'}}";
+
+const RANGES: [&str; 3] = ["prefix:'k/'", "start:'k/a' end:'k/z'", "prefix:'k/' start:'k/a'"];
+
+pub(crate) struct Case {
+    pub(crate) call: Call,
+    needs: Vec<Permissions>,
+    /// Sent by `root` before each permitted attempt. Errors are ignored.
+    setup: Vec<Call>,
+    /// The code of a permitted attempt.
+    permitted: Code,
+    /// It is not one of the many generated transactions, which are tried with fewer callers and encodings.
+    is_top_level: bool,
+}
+
+fn case(method: &'static str, request: &str, needs: &[Permissions]) -> Case {
+    let (call, needs) = (call(method, request), needs.to_vec());
+    Case { call, needs, setup: Vec::new(), permitted: Code::Ok, is_top_level: true }
+}
+
+impl Case {
+    fn after(self, setup: &[(&'static str, &str)]) -> Self {
+        Self { setup: setup.iter().map(|(method, request)| call(method, request)).collect(), ..self }
+    }
+
+    fn over_http(self, route: &'static str, header: &str) -> Self {
+        Self { call: self.call.with_route(route).with_header(header), ..self }
+    }
+
+    /// The callers who must be denied. For each need, one user has every other permission.
+    fn denied_callers(&self) -> Vec<Caller> {
+        let needs = self.needs.iter().filter(|any| **any != OTHER_KEYS);
+        let mut callers: Vec<_> = needs.map(|any| Caller::User(ALL & !any)).collect();
+        if self.is_top_level && self.call.name != "Cluster/Health" {
+            callers.extend([Caller::Anonymous, Caller::UnknownToken]);
+        }
+        callers
+    }
+
+    fn encodings(&self, index: usize) -> Vec<(Protocol, Call)> {
+        if self.is_top_level {
+            return self.call.encodings();
+        }
+        let mut calls = [self.call.clone(), self.call.clone().with_bytes()];
+        calls.rotate_left(coin(index));
+        [Protocol::Grpc, Protocol::Http].into_iter().zip(calls).collect()
+    }
+
+    /// The callers with just enough permissions.
+    fn permitted_callers(&self) -> Vec<Caller> {
+        let minimal = self.needs.iter().fold(vec![0], |sets, any| {
+            let bits = (0..7).map(|bit| 1 << bit).filter(|bit| any & bit != 0);
+            bits.flat_map(|bit| sets.iter().map(move |set| set | bit)).collect()
+        });
+        let is_public = self.call.name == "Cluster/Health";
+        minimal.into_iter().map(|set| if is_public { Caller::Anonymous } else { Caller::User(set) }).collect()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Caller {
+    Anonymous,
+    UnknownToken,
+    User(Permissions),
+}
+
+/// `position` is a valid position of a watch.
+pub(crate) fn cases(position: &str) -> Vec<Case> {
+    let mut cases = key_cases();
+    let ranges = [&RANGES[..], &["key:'k/key'"]].concat();
+    let position = format!("position:'{position}'");
+    let starts = ["", "from_revision:1", "from_revision:1000000", "initial:true", &position];
+    let options = ["prev_kv:true", "no_set:true", "no_delete:true", "progress:true", "no_net:true"];
+    let watches = [product(&[&ranges, &starts]), product(&[&ranges[..1], &options])].concat();
+    cases.extend(watches.iter().map(|watch| case("Kv/Watch", watch, READS)));
+    cases.extend(lease_cases());
+    cases.extend(admin_cases());
+    cases
+}
+
+/// Operations that can stand alone or in a transaction: the method, the field of `Op`, and the request.
+fn operations() -> Vec<(&'static str, &'static str, String, Needs)> {
+    let mut all = Vec::new();
+    let mut add = |method, field, parts: &[&[&str]], needs| {
+        all.extend(product(parts).into_iter().map(|request| (method, field, request, needs)));
+    };
+    let key = &["key:'k/key'"][..];
+    add("Kv/Get", "get", &[key, &["", "serializable:true"]], READS);
+    let lists = [
+        "serializable:true",
+        "limit:1",
+        "keys_only:true",
+        "count_only:true",
+        "start_after:'k/b'",
+        "start_after:'k/x' reverse:true",
+        "sort:VERSION min_mod_revision:1 max_mod_revision:1000000",
+        "sort:CREATE_REVISION min_create_revision:1",
+        "sort:MOD_REVISION max_create_revision:1000000",
+    ];
+    add("Kv/List", "list", &[&RANGES], READS);
+    add("Kv/List", "list", &[&RANGES[..1], &lists], READS);
+    for (prev_kv, needs) in [("", WRITES), ("prev_kv:true", READS_AND_WRITES)] {
+        add("Kv/Set", "set", &[key, &["value:'v'", "keep_value:true keep_lease:true"], &[prev_kv]], needs);
+        add("Kv/Delete", "delete", &[key, &[prev_kv]], needs);
+        add("Kv/DeleteRange", "delete_range", &[&RANGES[..2], &[prev_kv]], needs);
+    }
+    add("Kv/Set", "set", &[key, &["value:'v' lease:7"]], WRITES);
+    all
+}
+
+fn key_cases() -> Vec<Case> {
+    let mut cases = Vec::new();
+    // Parts of transactions. A permission is needed whether or not the branch is taken.
+    let mut parts = Vec::new();
+    for (method, field, request, needs) in operations() {
+        cases.push(case(method, &request, needs));
+        parts.extend(
+            ["success", "failure"].map(|branch| (format!("{branch}{{{field}{{{request}}}}}"), needs)),
+        );
+    }
+    for (operand, needs) in [
+        ("value:'guess'", READS),
+        ("version:1 result:NOT_EQUAL", METADATA),
+        ("create_revision:1 result:GREATER", METADATA),
+        ("mod_revision:1 result:LESS", METADATA),
+        ("lease:7", METADATA),
+    ] {
+        parts.push((format!("compare{{key:'k/key' {operand}}}"), needs));
+        parts.push((format!("compare{{prefix:'k/' {operand}}}"), READS));
+    }
+    // A transaction that only reads is not replicated, so each part also appears beside a permitted write.
+    let surroundings: [(&str, Needs); 4] = [
+        ("PART", &[]),
+        ("success{txn{PART}}", &[]),
+        ("success{get{key:'other'}} failure{txn{failure{txn{success{txn{PART}}}}}}", &[OTHER_KEYS]),
+        ("success{set{key:'other' value:'v'}} success{txn{PART}}", &[OTHER_KEYS]),
+    ];
+    for (part, needs) in parts {
+        for (around, also) in surroundings {
+            let txn = case("Kv/Txn", &around.replace("PART", &part), &[needs, also].concat());
+            cases.push(Case { is_top_level: around == "PART" && part.starts_with("compare"), ..txn });
+        }
+    }
+
+    // Conditions, fences and request ids. A failed condition would reveal the key's revision.
+    let mut id = 0;
+    for (method, request, needs) in [
+        ("Kv/Set", "key:'k/key' value:'v'", WRITES),
+        ("Kv/Delete", "key:'k/key'", WRITES),
+        ("Kv/DeleteRange", "prefix:'k/'", WRITES),
+        ("Kv/DeleteRange", "prefix:'k/' limit:1", WRITES),
+        ("Kv/DeleteRange", "prefix:'k/' limit:2 prev_kv:true", READS_AND_WRITES),
+        ("Kv/Txn", "success{delete{key:'k/key'}}", WRITES),
+        ("Kv/Txn", "success{get{key:'k/key'}}", READS),
+    ] {
+        id += 1;
+        let options = ["", "if_lease:7", &format!("request_id:'{id}' issued_revision:1")];
+        cases.extend(product(&[&[request], &options]).iter().map(|request| case(method, request, needs)));
+    }
+    for (method, route) in [("Kv/Set", "PUT /v1/kv/{key}"), ("Kv/Delete", "DELETE /v1/kv/{key}")] {
+        let failing = |case| Case { permitted: Code::FailedPrecondition, ..case };
+        let http = |header| case(method, "key:'k/key'", WRITES).over_http(route, header);
+        let conditions = ["key:'k/key' if_mod_revision:0", "key:'k/key' if_mod_revision:1 if_lease:7"];
+        cases.extend(conditions.map(|request| failing(case(method, request, WRITES))));
+        cases.extend([
+            http("If-Match: *"),
+            failing(http("If-Match: \"1\"")),
+            failing(http("If-None-Match: *")),
+        ]);
+    }
+    for route in ["GET /v1/kv/{key}", "HEAD /v1/kv/{key}"] {
+        let get = |header| case("Kv/Get", "key:'k/key'", READS).over_http(route, header);
+        cases.extend(["", "If-None-Match: *", "If-Match: *"].map(get));
+    }
+    cases.push(case("Kv/List", "prefix:'k/'", READS).over_http("HEAD /v1/kv", ""));
+    cases
+}
+
+/// Leases without an owner: 7 has no keys, and 8 has a protected one.
+const UNOWNED_LEASES: [(&str, &str); 5] = [
+    ("Auth/Change", "enabled:false"),
+    ("Lease/Grant", "id:7 ttl_ms:3600000"),
+    ("Lease/Grant", "id:8 ttl_ms:3600000"),
+    ("Kv/Set", "key:'k-secret' lease:8"),
+    ("Auth/Change", "enabled:true"),
+];
+
+fn lease_cases() -> Vec<Case> {
+    let grants = &[LEASE | WRITE | OTHER_KEYS | OPERATE];
+    vec![
+        case("Lease/Grant", "ttl_ms:3600000", grants),
+        case("Lease/Grant", "ttl_ms:3600000 id:9 name:'n'", grants).after(&[("Lease/Revoke", "id:9")]),
+        case("Lease/List", "", ANY_USER),
+        case("Lease/List", "start_after:7 limit:1", ANY_USER),
+        case("Lease/KeepAlive", "id:7", ANY_USER),
+        case("Lease/KeepAlive", "id:8", WRITES),
+        case("Lease/TimeToLive", "id:8", ANY_USER),
+        case("Lease/TimeToLive", "id:8 keys:true", METADATA),
+        case("Lease/TimeToLive", "id:8 keys:true start_after:'k'", METADATA),
+        case("Lease/Revoke", "id:8", WRITES).after(&UNOWNED_LEASES),
+    ]
+}
+
+fn admin_cases() -> Vec<Case> {
+    let observer = |method, request| case(method, request, &[OBSERVE | OPERATE]);
+    let auth = |request: &str| case("Auth/Change", request, &[OPERATE]);
+    let members = |request| case("Cluster/MemberChange", request, &[OPERATE]);
+    let role = "set_role{name:'r' operator:true observer:true backup:true lease:true
+        keys{prefix:'p' read:true write:true} quota{keys:1 bytes:1 leases:1 watches:1}}";
+    let (user, sha256) = ("set_user{name:'u' roles:'r'}", "0".repeat(64));
+    let token = format!("add_token{{user:'u' sha256:'{sha256}' expires_in_s:3600}}");
+    let add = "changes{add{name:'new' peer_urls:'http://127.0.0.1:1' no_auto_promote:true}}";
+    let remove = "changes{remove{member:'new'}}";
+    vec![
+        case("Cluster/Health", "", ANY_USER),
+        observer("Cluster/Status", ""),
+        observer("Cluster/Status", "others:true"),
+        observer("Cluster/Status", "").over_http("GET /metrics", ""),
+        observer("Cluster/Status", "").over_http("GET /readyz?verbose", ""),
+        observer("Cluster/MemberList", ""),
+        observer("Cluster/MemberList", "serializable:true"),
+        case("Cluster/Backup", "stamped:true", &[BACKUP | OPERATE]),
+        case("Cluster/Backup", "serializable:true", &[BACKUP | OPERATE]),
+        case("Cluster/Snapshot", "", &[BACKUP | OPERATE]),
+        case("Auth/Show", "", &[OPERATE]),
+        auth("enabled:false"),
+        auth("enabled:true"),
+        auth(role),
+        auth(user),
+        auth(&token),
+        auth(&format!("remove_token{{sha256:'{}'}}", &sha256[..12])).after(&[("Auth/Change", &token)]),
+        auth("remove_user:'u'").after(&[("Auth/Change", user)]),
+        auth("remove_role:'r'").after(&[("Auth/Change", role)]),
+        members(add),
+        members("changes{update{member:'new' peer_urls:'http://127.0.0.1:2'}}"),
+        // The learner does not run, so it has not caught up.
+        Case { permitted: Code::FailedPrecondition, ..members("changes{promote{member:'new'}}") },
+        members(remove).after(&[("Cluster/MemberChange", add)]),
+        case("Cluster/TransferLeadership", "to:'n1'", &[OPERATE]),
+        case("Cluster/TransferLeadership", "", &[OPERATE]),
+    ]
+}
+
+struct Fixture {
+    cluster: Cluster,
+    cases: Vec<Case>,
+    tokens: BTreeMap<Caller, String>,
+}
+
+impl Fixture {
+    /// A single node gets all cases that do not need a second member. A cluster gets the rest, and a sample of those.
+    async fn start(size: usize, callers: fn(&Case) -> Vec<Caller>) -> Self {
+        let mut cluster = Cluster::start(size, |_| {}).await;
+        cluster.enable_auth().await;
+        for (method, request) in UNOWNED_LEASES {
+            cluster.run(method, request).await;
+        }
+        let watch: v1::WatchResponse = cluster.nodes[0].expect(&call("Kv/Watch", "")).await;
+        let is_selected = |(index, case): &(usize, Case)| match size {
+            1 => !case.call.name.starts_with("Cluster/"),
+            _ => !case.call.name.starts_with("Kv/") || index % SAMPLE == 0,
+        };
+        let selected = cases(&watch.position).into_iter().enumerate().filter(is_selected);
+        let cases: Vec<_> = selected.map(|(_, case)| case).collect();
+        let mut tokens = BTreeMap::from([(Caller::UnknownToken, token::new())]);
+        for caller in cases.iter().flat_map(callers) {
+            if let (Caller::User(permissions), false) = (caller, tokens.contains_key(&caller)) {
+                tokens.insert(
+                    caller,
+                    cluster.add_user(&format!("user{permissions}"), &role(permissions)).await,
+                );
+            }
+        }
+        Self { cluster, cases, tokens }
+    }
+
+    /// Alternates between the leader and a follower.
+    fn endpoint(&self, attempt: usize, caller: Caller) -> Endpoint {
+        let node = &self.cluster.nodes[coin(attempt) % self.cluster.nodes.len()];
+        node.with_token(self.tokens.get(&caller).map(String::as_str))
+    }
+
+    /// Everything that a request could change.
+    async fn state(&self) -> impl PartialEq + std::fmt::Debug + use<> {
+        let root = &self.cluster.nodes[0];
+        let keys: v1::ListResponse = root.expect(&call("Kv/List", "")).await;
+        let leases: v1::LeaseListResponse = root.expect(&call("Lease/List", "")).await;
+        let auth: v1::ShowAuthResponse = root.expect(&call("Auth/Show", "")).await;
+        let status: v1::StatusResponse = root.expect(&call("Cluster/Status", "")).await;
+        (keys, leases, auth, status.configuration_index, status.database_index)
+    }
+
+    /// Sends every case as each caller who must be denied, and returns the replies.
+    async fn denials(&self) -> Vec<(String, Failure)> {
+        let (before, mut replies) = (self.state().await, Vec::new());
+        for (index, case) in self.cases.iter().enumerate() {
+            for (protocol, call) in case.encodings(index) {
+                for caller in case.denied_callers() {
+                    let context = format!("{protocol:?} {call} as {caller:?}");
+                    let reply = self.endpoint(replies.len(), caller).send(protocol, &call).await;
+                    let Err(failure) = reply else { panic!("{context}: not denied") };
+                    let is_user = matches!(caller, Caller::User(_));
+                    let code = if is_user { Code::PermissionDenied } else { Code::Unauthenticated };
+                    assert_eq!(failure.code, code, "{context}: {failure:?}");
+                    assert!(!format!("{failure:?}").contains("secret"), "{context}: {failure:?}");
+                    // Only a user can be told that their request id is unused.
+                    let is_certain = is_user || !call.message.has_field_by_name("request_id");
+                    if call.name.starts_with("Kv/") && case.needs.contains(&WRITE) && is_certain {
+                        assert_eq!(failure.outcome(), Some("not-applied"), "{context}");
+                    }
+                    replies.push((context, failure));
+                }
+            }
+        }
+        assert_eq!(self.state().await, before);
+        replies
+    }
+}
+
+fn role(permissions: Permissions) -> String {
+    let fields = ROLE_FIELDS.iter().enumerate().filter(|(bit, _)| permissions & (1 << bit) != 0);
+    fields.map(|(_, field)| *field).collect::<Vec<_>>().join(" ")
+}
+
+async fn check_denied(size: usize) {
+    let fixture = Fixture::start(size, Case::denied_callers).await;
+    let without_keys = fixture.denials().await;
+    fixture.cluster.run("Kv/Txn", SEED).await;
+    for ((context, without), (_, with)) in without_keys.iter().zip(fixture.denials().await) {
+        assert_eq!(*without, with, "{context}: the reply depends on which keys exist");
+    }
+}
+
+async fn check_permitted(size: usize) {
+    let fixture = Fixture::start(size, Case::permitted_callers).await;
+    let (root, seed, mut attempt) = (&fixture.cluster.nodes[0], call("Kv/Txn", SEED), 0);
+    root.expect::<()>(&seed).await;
+    for (index, case) in fixture.cases.iter().enumerate() {
+        for (protocol, call) in case.encodings(index) {
+            for caller in case.permitted_callers() {
+                for setup in &case.setup {
+                    let _ = root.send(Protocol::Grpc, setup).await;
+                }
+                attempt += 1;
+                let reply = fixture.endpoint(attempt, caller).send(protocol, &call).await;
+                assert_eq!(
+                    code(&reply),
+                    case.permitted,
+                    "{protocol:?} {call} as {caller:?}: {:?}",
+                    reply.err()
+                );
+                if case.needs.contains(&WRITE) && call.to_string().to_lowercase().contains("delete") {
+                    root.expect::<()>(&seed).await;
+                }
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_request_without_a_permission_is_denied_and_reveals_nothing() {
+    check_denied(1).await;
+    check_denied(2).await;
+}
+
+#[tokio::test]
+async fn a_request_with_just_the_needed_permissions_is_served() {
+    check_permitted(1).await;
+    check_permitted(2).await;
+}
+
+#[tokio::test]
+async fn the_lease_of_another_user_looks_like_a_missing_lease() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.enable_auth().await;
+    let node = &cluster.nodes[0];
+    let owner = node.with_token(Some(&cluster.add_user("secret-owner", &role(READ | WRITE)).await));
+    let other = node.with_token(Some(&cluster.add_user("other", &role(ALL & !OPERATE)).await));
+    let calls = [
+        call("Lease/List", ""),
+        call("Lease/KeepAlive", "id:9"),
+        call("Lease/TimeToLive", "id:9"),
+        call("Lease/TimeToLive", "id:9 keys:true"),
+        call("Lease/Revoke", "id:9"),
+        call("Kv/Set", "key:'k' value:'v' lease:9"),
+        call("Kv/Set", "key:'k' value:'v' if_lease:9"),
+        call("Kv/Set", "key:'k' value:'v' if_lease:9").with_header("If-Match: *"),
+        call("Kv/Delete", "key:'k' if_lease:9"),
+        call("Kv/DeleteRange", "prefix:'k' if_lease:9"),
+        call("Kv/DeleteRange", "prefix:'k' if_lease:9 limit:1"),
+        call("Kv/Txn", "if_lease:9 success{get{key:'k'}}"),
+        call("Kv/Txn", "if_lease:9 success{delete{key:'k'}}"),
+        call("Kv/Txn", "success{txn{success{set{key:'k' value:'v' lease:9}}}}"),
+    ];
+    let calls: Vec<_> = calls.iter().flat_map(Call::encodings).collect();
+    let send = async |protocol, call: &Call| {
+        other.send(protocol, call).await.map(|mut response| {
+            response.clear_field_by_name("header");
+            response.to_text_format()
+        })
+    };
+    let mut without_lease = Vec::new();
+    for (protocol, call) in &calls {
+        without_lease.push(send(*protocol, call).await);
+    }
+    owner.expect::<()>(&call("Lease/Grant", "id:9 ttl_ms:3600000 name:'secret'")).await;
+    owner.expect::<()>(&call("Kv/Set", "key:'k' value:'secret' lease:9")).await;
+    let before: v1::ListResponse = owner.expect(&call("Kv/List", "prefix:'k'")).await;
+    for ((protocol, call), without) in calls.iter().zip(without_lease) {
+        assert_eq!(send(*protocol, call).await, without, "{protocol:?} {call}");
+    }
+    assert_eq!(owner.expect::<v1::ListResponse>(&call("Kv/List", "prefix:'k'")).await, before);
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_its_permission_is_withdrawn() {
+    let mut cluster = Cluster::start(1, |_| {}).await;
+    cluster.enable_auth().await;
+    let token = token::new();
+    for (withdrawal, expected) in [
+        (format!("set_role{{name:'reader' {}}}", role(ALL & !READ)), Code::PermissionDenied),
+        ("remove_role:'reader'".to_owned(), Code::PermissionDenied),
+        (format!("remove_token{{sha256:'{}'}}", digest(&token)), Code::Unauthenticated),
+        ("remove_user:'reader'".to_owned(), Code::Unauthenticated),
+    ] {
+        cluster.set_user("reader", &role(READ), &token).await;
+        let mut watches = Vec::new();
+        for (protocol, call) in call("Kv/Watch", "prefix:'k/'").encodings() {
+            let opened = cluster.nodes[0].with_token(Some(&token)).open(protocol, &call).await;
+            let mut watch = opened.expect("the watch begins");
+            watch.next().await.expect("the first response");
+            watches.push((protocol, watch));
+        }
+        cluster.change_auth(&withdrawal).await;
+        cluster.run("Kv/Txn", SEED).await;
+        for (protocol, mut watch) in watches {
+            let reply = watch.next().await;
+            assert_eq!(code(&reply), expected, "{protocol:?} after {withdrawal}");
+        }
+    }
+}
