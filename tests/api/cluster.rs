@@ -53,7 +53,10 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let status: v1::StatusResponse = nodes[0].expect(&call("Cluster/Status", "")).await;
-            if status.role == "leader" && status.all_pinned {
+            // Until all members have agreed on a feature level, the cluster rejects some writes.
+            let level = status.feature_level;
+            let is_agreed = level > 0 && status.members.iter().all(|member| member.feature_level == level);
+            if status.role == "leader" && status.all_pinned && is_agreed {
                 return Self { nodes, _data: data };
             }
             assert!(Instant::now() < deadline, "no leader was elected");
