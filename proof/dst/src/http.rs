@@ -81,6 +81,7 @@ pub(crate) fn key_value(kv: &Value) -> Option<v1::KeyValue> {
         create_revision: number("create_revision"),
         mod_revision: number("mod_revision"),
         version: number("version"),
+        lease: kv["lease"].as_str().map_or(0, |id| id.parse().expect("it is an id")),
         ..Default::default()
     })
 }

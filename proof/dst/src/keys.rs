@@ -5,24 +5,32 @@
 //! `model` plays it again, and each response must be the model's at the revision that it names. No response may name an older
 //! revision than was known before its request. Together, that is linearizability.
 
-mod doors;
-mod model;
+pub(crate) mod doors;
+mod execution;
+pub(crate) mod model;
+pub(crate) mod requests;
 mod watchers;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use lograft::client::v1::op::Op;
+use lograft::client::v1::op_result::Result as OpResult;
 use lograft::client::{Client, Options, v1};
 use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;
-use crate::{Verdict, Violation, locked, require, retry, sleep_ms};
+use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};
 use doors::{Door, Failure};
-use model::{Answer, Call, History, Known, Operation};
+use model::{Answer, Call, History, Known};
+use requests::{Generator, KEYS, Operation};
 
 const WRITERS: u64 = 4;
 const WATCHERS: u64 = 5;
-const KEYS: u64 = 12;
+/// Clients that open one short watch after another.
+const VISITORS: u64 = 2;
+/// A lease that outlasts the run.
+const LEASE: u64 = 7;
 /// How long faults strike.
 const FAULTS: Duration = Duration::from_secs(20);
 
@@ -55,11 +63,11 @@ fn key(number: u64) -> String {
 struct Writer {
     name: String,
     doors: Vec<Door>,
+    /// HTTP to each node. Its status codes distinguish a refusal from a transient failure.
+    http: Vec<Door>,
     seen: Shared,
     verdict: Verdict,
-    chance: Chance,
-    /// The last key that it has heard of, and its mod_revision: a condition that may hold.
-    known: (String, u64),
+    requests: Generator,
 }
 
 impl Writer {
@@ -69,64 +77,65 @@ impl Writer {
                 return;
             }
             let id = format!("{}.{count}", self.name);
-            match self.chance.below(10) {
-                0..4 => self.write_until_answered(&id).await,
-                4..6 => self.write_once(&id).await,
+            match self.requests.chance.below(10) {
+                0..5 => {
+                    let operation = self.requests.write();
+                    self.write_until_answered(operation, &id).await;
+                }
+                5 | 6 => self.write_once(&id).await,
                 _ => self.read().await,
             }
-            sleep_ms(self.chance.below(50)).await;
+            sleep_ms(self.requests.chance.below(50)).await;
         }
     }
 
-    async fn send(&mut self, operation: &Operation, id: &str) -> Result<Answer, Failure> {
-        let door = &self.doors[self.chance.index(self.doors.len())];
+    /// Writes values of up to `max_bytes` to keys that only watches read.
+    async fn write_large_values(mut self, max_bytes: u64) {
+        for count in 0_u64.. {
+            if locked(&self.seen).has_ended {
+                return;
+            }
+            let id = format!("{}.{count:05}", self.name);
+            let value = id.repeat(self.requests.chance.index(max_bytes as usize / id.len()));
+            let set = set_request(&key(KEYS + 10 + count % 2), &value);
+            self.write_until_answered(Op::Set(set).into(), &id).await;
+            sleep_ms(self.requests.chance.below(600)).await;
+        }
+    }
+
+    async fn send(&mut self, operation: &Operation, id: &str, needs_http: bool) -> Result<Answer, Failure> {
+        let doors = if needs_http { &self.http } else { &self.doors };
+        let door = &doors[self.requests.chance.index(doors.len())];
         let answer = door.send(operation, id).await;
-        tracing::debug!("{} over {door}: {operation:?} {id}: {answer:?}", self.name);
+        tracing::debug!("{} over {door}: {:.2000} {id}: {answer:?}", self.name, format!("{operation:?}"));
+        assert_ne!(answer, Err(Failure::Denied), "auth is disabled");
         answer
     }
 
     fn note(&mut self, operation: Operation, known: Known, answer: Answer) {
         let mut seen = locked(&self.seen);
-        if let Answer::Done(done) = &answer {
-            seen.newest = seen.newest.max(done.revision);
-            if let Some(kv) = done.kvs.first().filter(|kv| kv.key < key(KEYS)) {
-                self.known = (kv.key.clone(), kv.mod_revision);
-            }
+        if let Answer::Done(revision, _) = answer {
+            seen.newest = seen.newest.max(revision);
+        }
+        if let Some(kv) = answer.first_kv() {
+            self.requests.recent = kv.clone();
         }
         seen.calls.push(Call { operation, known, answer });
     }
 
-    async fn write_until_answered(&mut self, id: &str) {
-        let (chance, value) = (&mut self.chance, id.to_owned());
-        let (number, prev_kv) = (chance.below(KEYS), chance.percent(40));
-        let (key, if_mod_revision) = match chance.below(6) {
-            0..2 => (self.known.0.clone(), Some(self.known.1)),
-            2 => (key(number), Some(0)),
-            _ => (key(number), None),
-        };
-        let operation = match chance.below(12) {
-            0 => Operation::Replace { key, value },
-            1..6 => Operation::Set { key, value, if_mod_revision, prev_kv },
-            6..8 => Operation::Delete { key, if_mod_revision, prev_kv },
-            8 => Operation::DeleteRange { keys: self::key(number)..self::key(number + 3) },
-            _ => Operation::Txn {
-                key,
-                ordering: chance.below(3).cmp(&1),
-                revision: self.known.1,
-                other: self::key(KEYS + number % 3),
-                value,
-            },
-        };
-        let known = locked(&self.seen).known();
+    async fn write_until_answered(&mut self, operation: Operation, id: &str) {
+        let (known, mut needs_http) = (locked(&self.seen).known(), false);
         let answer = loop {
-            match self.send(&operation, id).await {
+            match self.send(&operation, id, needs_http).await {
                 Ok(answer) => break answer,
-                Err(_) => sleep_ms(50).await,
+                Err(failure) => needs_http = failure == Failure::NotApplied && operation.may_be_refused(),
             }
+            sleep_ms(50).await;
         };
         self.note(operation.clone(), known, answer.clone());
-        if self.chance.percent(15)
-            && let Ok(again) = self.send(&operation, id).await
+        let needs_http = self.requests.chance.percent(30);
+        if self.requests.chance.percent(25)
+            && let Ok(again) = self.send(&operation, id, needs_http).await
             && again != answer
         {
             self.verdict.violate(format!("{operation:?} {id} got {answer:?}, and then {again:?}"));
@@ -136,32 +145,51 @@ impl Writer {
     async fn write_once(&mut self, id: &str) {
         let (key, known) = (format!("once/{id}"), locked(&self.seen).known());
         let operation = Operation::set(&key);
-        match self.send(&operation, "").await {
+        match self.send(&operation, "", false).await {
             Ok(answer) => self.note(operation, known, answer),
             Err(failure) => locked(&self.seen).unanswered.push((key, failure)),
         }
     }
 
+    /// Reads once, or all pages of a list that is sorted by key.
     async fn read(&mut self) {
-        let chance = &mut self.chance;
-        let (number, serializable) = (chance.below(KEYS), chance.percent(25));
-        let operation = match chance.below(5) {
-            2 if !serializable => Operation::Exists { key: key(number) },
-            0 => Operation::Get { key: key(number), serializable },
-            1 => Operation::GetBoth { keys: [key(number), key(KEYS)], serializable },
-            _ => Operation::List {
-                after: key(number),
-                reverse: chance.percent(30),
-                limit: chance.pick(&[2, 100]),
-                min_create_revision: chance.below(2),
-                serializable,
-            },
-        };
-        let known = if serializable { Known::default() } else { locked(&self.seen).known() };
-        if let Ok(answer) = self.send(&operation, "").await {
-            self.note(operation, known, answer);
+        let mut operation = self.requests.read();
+        loop {
+            let known = if operation.may_be_stale() { Known::default() } else { locked(&self.seen).known() };
+            let Ok(answer) = self.send(&operation, "", false).await else { return };
+            self.note(operation.clone(), known, answer.clone());
+            match (&mut operation.op, answer) {
+                (Op::List(list), Answer::Done(_, OpResult::List(mut page)))
+                    if page.more && list.sort() == v1::list_request::Sort::Key =>
+                {
+                    list.start_after = page.kvs.pop().expect("a page with more has a key").key;
+                }
+                _ => return,
+            }
         }
     }
+}
+
+/// Deletes the first of these keys with a `limit`, twice under one id. The repetition must delete nothing.
+async fn delete_a_page(doors: [Door; 2], client: Client, keys: Map, limit: u32) -> Result<(), Violation> {
+    let delete =
+        v1::DeleteRangeRequest { prefix: "once/".to_owned(), prev_kv: true, limit, ..Default::default() };
+    let operation = Op::DeleteRange(delete).into();
+    let Ok(Answer::Done(_, OpResult::DeleteRange(page))) = doors[0].send(&operation, "page").await else {
+        return Ok(());
+    };
+    let keys: Vec<_> = keys.into_values().collect();
+    let (first, rest) = keys.split_at(keys.len().min(limit as usize));
+    require!(page.prev_kvs == first && page.more != rest.is_empty(), "{page:?} should have {first:?}");
+    drop(doors[1].send(&operation, "page").await);
+    let left = crate::read_all(client, "once/").await;
+    require!(
+        left.values().eq(rest),
+        "a DeleteRange with limit {limit} left {} of {} keys",
+        left.len(),
+        keys.len()
+    );
+    Ok(())
 }
 
 /// A leader of five that has only one follower left takes a write from it, and stops. The write is committed later.
@@ -169,7 +197,7 @@ fn stop_a_leader_in_doubt(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.until("somebody leads", Cluster::leader)?;
     let [follower, others @ ..] = [1, 2, 3, 4].map(|place| (leader + place) % 5);
     others.iter().for_each(|node| cluster.kill(*node, true));
-    let door = Door::Http(cluster.endpoint(follower));
+    let door = Door::Http(cluster.endpoint(follower), None);
     let write = cluster.spawn(async move { door.send(&Operation::set("doubt"), "").await });
     cluster.run_for(Duration::from_millis(100))?;
     cluster.stop(leader);
@@ -190,8 +218,12 @@ fn stop_a_leader_in_doubt(cluster: &mut Cluster) -> Result<(), Violation> {
 pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
     let mut nodes = cluster.found(chance.pick(&[3, 3, 3, 3, 5]));
     let seen = Shared::default();
+    cluster.wait("a lease is granted", crate::grant(cluster.client(&nodes), LEASE))?;
+    // Slow readers fall behind by megabytes, unless that would saturate the network.
+    let affordable = cluster.profile().nodes.bytes_per_second.map_or(u64::MAX, |bandwidth| bandwidth / 50);
+    let large_bytes = chance.pick(&[4_000, 30_000, 150_000]).min(affordable);
     let mut writers = Vec::new();
-    for number in 0..WRITERS {
+    for number in 0..=WRITERS {
         chance.shuffle(&mut nodes);
         // Even the shortest one must leave time to connect, and for a forwarded write.
         let round_trip = cluster.profile().nodes.round_trip();
@@ -202,19 +234,29 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
                     .expect("the endpoints are valid"),
             )
         };
+        let http = || cluster.endpoints().into_iter().map(|endpoint| Door::Http(endpoint, None));
         // Some go on at once when a node fails, while others stay with that node.
         let doors = match number {
             0 | 1 => vec![library(&nodes, true), library(&nodes, true), library(&nodes, false)],
             2 => nodes.iter().map(|node| library(&[*node], true)).collect(),
-            _ => cluster.endpoints().into_iter().map(Door::Http).chain([library(&nodes, true)]).collect(),
+            3 => http().chain([library(&nodes, true)]).collect(),
+            _ => http().take(1).chain([Door::Library(cluster.client(&nodes))]).collect(),
         };
-        let (name, chance, verdict) =
-            (format!("w{number}"), Chance::new(chance.seed(), 0), cluster.verdict.clone());
-        writers.push(cluster.spawn(
-            Writer { name, doors, seen: Arc::clone(&seen), verdict, chance, known: (key(0), 0) }.run(),
-        ));
+        let writer = Writer {
+            name: format!("w{number}"),
+            doors,
+            http: http().collect(),
+            seen: Arc::clone(&seen),
+            verdict: cluster.verdict.clone(),
+            requests: Generator::new(chance.seed(), "k/", LEASE),
+        };
+        writers.push(match number {
+            WRITERS => cluster.spawn(writer.write_large_values(large_bytes)),
+            _ => cluster.spawn(writer.run()),
+        });
     }
-    let watchers = (0..WATCHERS).map(|number| watchers::spawn(cluster, number, &seen, chance)).collect();
+    let watchers =
+        (0..WATCHERS + VISITORS).map(|number| watchers::spawn(cluster, number, &seen, chance)).collect();
     cluster.disturb(FAULTS, chance)?;
     cluster.calm()?;
     for node in cluster.all() {
@@ -233,12 +275,13 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         let answer = retry(|| door.send(&operation, "last")).await;
         Call { operation, known: Known::default(), answer }
     })?;
-    let Answer::Done(done) = &last.answer else {
+    let Answer::Done(revision, _) = last.answer else {
         return Err(Violation(format!("it has no condition: {last:?}")));
     };
-    locked(&seen).last = Some(done.revision);
+    locked(&seen).last = Some(revision);
     locked(&seen).calls.push(last);
-    let watched = cluster.join("all watchers are told everything", watchers)?;
+    let watched: Vec<_> =
+        cluster.join("all watchers are told everything", watchers)?.into_iter().flatten().collect();
     let (client, unanswered) = (cluster.client(&nodes), std::mem::take(&mut locked(&seen).unanswered));
     let found = cluster.wait("the last read", crate::read_all(client, "once/"))?;
     let mut calls = std::mem::take(&mut locked(&seen).calls);
@@ -261,6 +304,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         "the keys that were written once differ from what their writers were told"
     );
     watched.iter().try_for_each(|watched| watched.judge(&history))?;
+    let mut doors = [Door::Library(cluster.client(&nodes)), Door::Http(cluster.endpoint(nodes[0]), None)];
+    chance.shuffle(&mut doors);
+    let page = delete_a_page(doors, cluster.client(&nodes), found, chance.pick(&[1, 10]));
+    cluster.wait("a page of keys is deleted", page)??;
     match chance.below(4) {
         _ if nodes.len() == 5 => stop_a_leader_in_doubt(cluster)?,
         0 => watchers::leave_a_lonely_node(cluster)?,

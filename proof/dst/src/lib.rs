@@ -100,6 +100,13 @@ async fn read_all(client: Client, prefix: &str) -> Map {
     }
 }
 
+/// Grants the lease with this id for an hour.
+async fn grant(client: Client, id: u64) {
+    while retry(|| client.keep_alive(id)).await.ttl_ms == 0 {
+        drop(client.grant(v1::GrantRequest { id, ttl_ms: 3_600_000, ..Default::default() }).await);
+    }
+}
+
 async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }

@@ -15,14 +15,15 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::interpose::Clock;
-use crate::{
-    Verdict, Violation, get_request, http, locked, require, retry, revision_of, set_request, sleep_ms,
-};
+use crate::keys::doors::Door;
+use crate::keys::model::Answer;
+use crate::keys::requests::Generator;
+use crate::{Verdict, Violation, get_request, locked, require, retry, set_request, sleep_ms};
 
 const CONTENDERS: usize = 4;
 const LOCK: &str = "job";
-/// The key that is written under the lock.
-const GUARDED: &str = "guarded";
+/// The prefix of the keys that are written under the lock.
+const GUARDED: &str = "guarded/";
 /// How long faults strike.
 const FAULTS: Duration = Duration::from_secs(25);
 /// Without faults, everybody hears of a change within this time.
@@ -96,57 +97,46 @@ impl Contender {
             locked(&self.held).take(self.number, &lock);
             for _ in 0..self.chance.below(8) {
                 // Whether the lock is still held does not matter: the cluster has to refuse late writes.
-                if let Some(revision) = self.write(&lock).await {
+                if let Some(revision) =
+                    self.write(lock.lease().id()).await.and_then(|answer| answer.changed_at())
+                {
                     locked(&self.held).write(revision, lock.revision());
                 }
                 self.look(&lock).await;
                 sleep_ms(self.chance.below(300)).await;
             }
             locked(&self.held).leave(self.number);
-            if let Some(lock) = Arc::into_inner(lock).filter(|_| self.chance.percent(80)) {
-                // If that fails, it ends by itself.
-                drop(lock.unlock().await);
+            let lease = lock.lease().id();
+            // If unlocking fails, the lease ends by itself.
+            if let Some(lock) = Arc::into_inner(lock).filter(|_| self.chance.percent(80))
+                && lock.unlock().await.is_ok()
+                && let Some(answer) = self.write(lease).await
+                && answer != Answer::NoLease
+            {
+                locked(&self.held)
+                    .verdict
+                    .violate(format!("a write fenced by a revoked lease got {answer:?}"));
             }
         }
     }
 
-    /// Changes something under the lock, in one of all the ways. Returns the revision of the change.
-    async fn write(&mut self, lock: &Lock) -> Option<u64> {
-        let (client, if_lease, key) = (&self.client, Some(lock.lease().id()), GUARDED.to_owned());
-        let set = set_request(GUARDED, &lock.revision().to_string());
-        let header = match self.chance.below(7) {
-            0 => client.set(v1::SetRequest { if_lease, ..set }).await.ok()?.header,
-            1 => {
-                let success = vec![v1::Op { op: Some(v1::op::Op::Set(set)) }];
-                client.txn(v1::TxnRequest { if_lease, success, ..Default::default() }).await.ok()?.header
-            }
-            2 => {
-                let gone = client.delete(v1::DeleteRequest { key, if_lease, ..Default::default() }).await;
-                gone.ok().filter(|gone| gone.deleted > 0)?.header
-            }
-            3 => {
-                let gone = client
-                    .delete_range(v1::DeleteRangeRequest { prefix: key, if_lease, ..Default::default() })
-                    .await;
-                gone.ok().filter(|gone| gone.deleted > 0)?.header
-            }
-            4 => {
-                let key = format!("{GUARDED}/{:x}", self.chance.seed());
-                client
-                    .set(v1::SetRequest { key, if_lease, if_mod_revision: Some(0), ..set })
-                    .await
-                    .ok()?
-                    .header
-            }
-            way => {
-                let request = format!("PUT /v1/kv/{GUARDED}?if_lease={}", lock.lease().id());
-                let exists = (way == 5).then(|| "if-match: *".to_owned());
-                let endpoint = &self.endpoints[self.chance.index(self.endpoints.len())];
-                let response = http::send(endpoint, &request, exists.as_slice(), &set.value).await;
-                return response.filter(|response| response.status == 200)?.number("etag");
-            }
-        };
-        Some(revision_of(header))
+    /// Sends a random write that is fenced by this lease, sometimes twice under one id.
+    async fn write(&mut self, lease: u64) -> Option<Answer> {
+        let operation = Generator::new(self.chance.seed(), GUARDED, lease).write().with_fence(Some(lease));
+        let endpoint = self.endpoints[self.chance.index(self.endpoints.len())].clone();
+        let mut doors = [Door::Library(self.client.clone()), Door::Http(endpoint, None)];
+        self.chance.shuffle(&mut doors);
+        let id = format!("{:x}", self.chance.seed());
+        let answer = doors[0].send(&operation, &id).await.ok()?;
+        tracing::debug!("over {}: {operation:?}: {answer:?}", doors[0]);
+        // The first answer stands, even if the lease has ended since.
+        if self.chance.percent(25)
+            && let Ok(again) = doors[1].send(&operation, &id).await
+            && again != answer
+        {
+            locked(&self.held).verdict.violate(format!("{operation:?} got {answer:?}, and then {again:?}"));
+        }
+        Some(answer)
     }
 
     /// As long as it holds the lock, everybody is told that it leads.

@@ -4,6 +4,7 @@
 //! were enabled. What a response reflects is told by its revision.
 
 mod acts;
+mod forbidden;
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -17,6 +18,9 @@ use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::faults::Fault;
+use crate::keys::doors::send_http;
+use crate::keys::model::Answer;
+use crate::keys::requests::Generator;
 use crate::{
     Verdict, Violation, get_request, locked, read_all, require, retry, revision_of, set_request, sleep_ms,
 };
@@ -28,6 +32,10 @@ const FAULTS: Duration = Duration::from_secs(20);
 const OWN: &str = "app/key";
 const INBOX: &str = "inbox/key";
 const SECRET: &str = "secret";
+/// The prefix of the user's random requests.
+const OWN_PREFIX: &str = "app/k/";
+/// The roles of the user.
+const ROLES: [&str; 3] = ["app", "inbox", "docs"];
 
 /// What everybody has seen.
 #[derive(Debug, Default)]
@@ -37,7 +45,7 @@ struct Seen {
     /// The user has had no token since this revision.
     revoked_since: Option<u64>,
     /// The revisions that the user was served at, and with what.
-    served: Vec<(u64, Act)>,
+    served: Vec<(u64, String)>,
     /// The keys of the user's writes that were called not applied.
     not_applied: Vec<String>,
     /// How often somebody tried what is never allowed.
@@ -54,11 +62,20 @@ async fn change(operator: &Client, change: Change) -> bool {
         match operator.change_auth(change.clone()).await {
             Ok(_) => return may_follow,
             // An earlier attempt has removed it.
-            Err(Error::Failed(why)) if why.contains("no such token") => return may_follow,
+            Err(Error::Failed(_))
+                if let Change::RemoveToken(token) = &change
+                    && is_removed(operator, token).await =>
+            {
+                return may_follow;
+            }
             Err(error) => may_follow |= matches!(error, Error::UnknownOutcome(_)),
         }
         sleep_ms(100).await;
     }
+}
+
+async fn is_removed(operator: &Client, token: &v1::Token) -> bool {
+    retry(|| operator.show_auth()).await.tokens.iter().all(|known| known.sha256 != token.sha256)
 }
 
 /// Changes of rights take no revision, so something is written between two of them. Returns its revision.
@@ -66,8 +83,9 @@ async fn mark(operator: &Client) -> u64 {
     revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
 }
 
-fn role(name: &str, prefix: &str, read: bool) -> Change {
-    let keys = vec![v1::KeyRight { prefix: prefix.to_owned(), read, write: true, ..Default::default() }];
+fn role(name: &str, prefix: &str, permissions: &str) -> Change {
+    let (read, write) = (permissions.contains('r'), permissions.contains('w'));
+    let keys = vec![v1::KeyRight { prefix: prefix.to_owned(), read, write, ..Default::default() }];
     Change::SetRole(v1::Role {
         name: name.to_owned(),
         keys,
@@ -89,11 +107,12 @@ fn token_of(user: &str, token: &str) -> v1::Token {
 /// Enables the rights. Returns a revision from which on they are checked.
 async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u64 {
     for first in [
-        role("all", "", true),
-        role("app", "app/", true),
-        role("inbox", "inbox/", false),
+        role("all", "", "rw"),
+        role("app", "app/", "rw"),
+        role("inbox", "inbox/", "w"),
+        role("docs", "docs/", "r"),
         user("operator", &["all"]),
-        user("user", &["app", "inbox"]),
+        user("user", &ROLES),
         Change::AddToken(v1::Token { expires_in_s: 1, ..token_of("operator", &expired) }),
         Change::AddToken(token_of("operator", &operators)),
         Change::AddToken(token_of("user", &users)),
@@ -102,13 +121,7 @@ async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u
         change(&operator, first).await;
     }
     let guarded_from = mark(&operator).await;
-    while retry(|| operator.keep_alive(OPERATORS_LEASE)).await.ttl_ms == 0 {
-        drop(
-            operator
-                .grant(v1::GrantRequest { id: OPERATORS_LEASE, ttl_ms: 3_600_000, ..Default::default() })
-                .await,
-        );
-    }
+    crate::grant(operator.clone(), OPERATORS_LEASE).await;
     for key in [INBOX, SECRET] {
         retry(|| operator.set(set_request(key, "secret"))).await;
     }
@@ -122,8 +135,8 @@ async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Cha
     while !locked(&seen).has_ended {
         sleep_ms(chance.below(1_500)).await;
         let (taken, given) = match chance.below(3) {
-            0 => (user("user", &[]), user("user", &["app", "inbox"])),
-            1 => (role("app", "other/", true), role("app", "app/", true)),
+            0 => (user("user", &[]), user("user", &ROLES)),
+            1 => (role("app", "other/", "rw"), role("app", "app/", "rw")),
             _ => (Change::RemoveToken(own.clone()), Change::AddToken(own.clone())),
         };
         let revokes = matches!(taken, Change::RemoveToken(_));
@@ -143,10 +156,18 @@ async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Cha
 
 /// Does what the user may do while they have their rights.
 async fn use_rights(caller: Caller, seen: Shared, mut chance: Chance) {
+    let mut requests = Generator::new(chance.seed(), OWN_PREFIX, 0);
     while !locked(&seen).has_ended {
+        let operation = if chance.percent(50) { requests.write() } else { requests.read() }.with_fence(None);
+        // A transaction without keys needs no permission.
+        if !matches!(&operation.op, v1::op::Op::Txn(txn) if txn.compare.is_empty())
+            && let Ok(Answer::Done(revision, _)) = caller.door(&mut chance).send(&operation, "").await
+        {
+            locked(&seen).served.push((revision, format!("{operation:?}")));
+        }
         let act = chance.pick(&Act::ON_KEYS);
         if let Some(revision) = caller.act(act, OWN, chance.percent(50)).await {
-            locked(&seen).served.push((revision, act));
+            locked(&seen).served.push((revision, format!("{act:?}")));
         }
         let key = format!("app/{:x}", chance.seed());
         if caller
@@ -175,10 +196,15 @@ async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
 }
 
 /// Sends the same write again and again. Once it was applied, no refusal by the rights may say that it was not.
-async fn repeat(caller: Caller, verdict: Verdict) {
-    let mut was_applied = false;
+async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
+    let mut requests = Generator::new(seed, OWN_PREFIX, 0);
+    let (mut write, mut was_applied) = (None, false);
     loop {
-        if let Some(response) = caller.send("PUT /v1/kv/app/repeated", Some("repeated")).await {
+        let (operation, id) = match write.take() {
+            Some(applied) if was_applied => write.insert(applied),
+            _ => write.insert((requests.write().with_fence(None), format!("{:x}", requests.chance.seed()))),
+        };
+        if let Some(response) = send_http(&caller.endpoint, caller.token.as_deref(), operation, id).await {
             if was_applied && matches!(response.status, 401 | 403) && response.is_not_applied() {
                 verdict.violate("a write that was applied is called not applied".to_owned());
             }
@@ -196,7 +222,7 @@ async fn watch(client: Client, seen: Shared) {
             // Its header may be newer than its changes. The right has to be there for one of the two.
             let changed = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
             let told = changed.filter(|changed| *changed == revision_of(response.header));
-            locked(&seen).served.extend(told.map(|revision| (revision, Act::Watch)));
+            locked(&seen).served.extend(told.map(|revision| (revision, "Watch".to_owned())));
         }
         sleep_ms(100).await;
     }
@@ -222,7 +248,10 @@ async fn intrude(
         {
             verdict.violate(format!("{} was served: {act:?} of {key} at revision {revision}", caller.name));
         }
-        locked(&seen).attempts += 1;
+        if let Err(violation) = forbidden::attempt(caller, guarded_from, &mut chance).await {
+            verdict.violate(violation.0);
+        }
+        locked(&seen).attempts += 2;
         sleep_ms(chance.below(60)).await;
     }
 }
@@ -312,7 +341,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         ));
         let here = caller(cluster, &[node], "the user", Some(&users));
         cluster.spawn(keep_alive(here.client.clone(), Arc::clone(&seen), cluster.verdict.clone()));
-        cluster.spawn(repeat(here, cluster.verdict.clone()));
+        cluster.spawn(repeat(here, cluster.verdict.clone(), chance.seed()));
         nodes.rotate_left(1);
         let user = caller(cluster, &nodes, "the user", Some(&users));
         cluster.spawn(watch(user.client.clone(), Arc::clone(&seen)));
@@ -337,7 +366,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         // A change that was sent twice may have taken a right once more.
         while client.get(get_request(OWN)).await.is_err() {
             for given in [
-                role("app", "app/", true),
+                role("app", "app/", "rw"),
                 user("user", &["app"]),
                 Change::AddToken(token_of("user", &users)),
             ] {
@@ -350,13 +379,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     let seen = locked(&seen);
     let applied = seen.not_applied.iter().find(|key| found.contains_key(*key));
     require!(applied.is_none(), "a write was called not applied, and is there: {applied:?}");
-    let written = found.values().filter(|kv| kv.key != OWN).map(|kv| (kv.mod_revision, Act::Set));
-    for (revision, act) in seen.served.iter().copied().chain(written) {
+    let written = found.values().filter(|kv| kv.key != OWN).map(|kv| (kv.mod_revision, "Set".to_owned()));
+    for (revision, act) in seen.served.iter().cloned().chain(written) {
         let denied = seen.denied.iter().find(|denied| denied.contains(&revision));
-        require!(
-            denied.is_none(),
-            "{act:?} was served at revision {revision}, without a right at {denied:?}"
-        );
+        require!(denied.is_none(), "{act} was served at revision {revision}, without a right at {denied:?}");
     }
     Ok((seen.served.len() + found.len()) as u64 + seen.attempts)
 }

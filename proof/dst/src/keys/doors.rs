@@ -1,250 +1,252 @@
 //! The same operations through the client library, which speaks gRPC, and over HTTP.
 
-use std::cmp::Ordering;
 use std::fmt;
 
+use lograft::client::v1::compare::{Operand, Result as Relation};
 use lograft::client::v1::op::Op;
 use lograft::client::v1::op_result::Result as OpResult;
-use lograft::client::{Client, Error, v1};
+use lograft::client::{Client, Error, FOUND_MOD_REVISION, v1};
 use serde_json::{Value, json};
 
-use super::model::{Answer, Done, Operation};
+use super::model::Answer;
+use super::requests::{Operation, branch};
 use crate::http::{self, key_value, key_values};
-use crate::{get_request, revision_of, set_request};
+use crate::revision_of;
 
 /// A way to the cluster.
-pub(super) enum Door {
+pub(crate) enum Door {
     Library(Client),
-    /// To this endpoint.
-    Http(String),
+    /// To this endpoint, with this token.
+    Http(String, Option<String>),
 }
 
 /// What a client is told about a write that was not answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
+    /// The client library reports [`Answer::NoLease`] and [`Answer::NoKey`] like this, too.
     NotApplied,
     Unknown,
+    /// Authentication failed, or a permission is missing.
+    Denied,
 }
 
 impl fmt::Display for Door {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Library(_) => f.write_str("gRPC"),
-            Self::Http(endpoint) => write!(f, "HTTP to {endpoint}"),
+            Self::Http(endpoint, _) => write!(f, "HTTP to {endpoint}"),
         }
     }
 }
 
 impl Door {
     /// Sends an operation. `id` may be empty.
-    pub(super) async fn send(&self, operation: &Operation, id: &str) -> Result<Answer, Failure> {
+    pub(crate) async fn send(&self, operation: &Operation, id: &str) -> Result<Answer, Failure> {
         match self {
-            Self::Http(endpoint) => over_http(endpoint, operation, id).await,
+            Self::Http(endpoint, token) => {
+                let response = send_http(endpoint, token.as_deref(), operation, id).await;
+                http_answer(operation, response.ok_or(Failure::Unknown)?).await
+            }
             Self::Library(client) => match by_library(client, operation.clone(), id.to_owned()).await {
-                Ok(done) => Ok(Answer::Done(done)),
+                Ok(answer) => Ok(answer),
                 Err(Error::ConditionFailed { found, .. }) => Ok(Answer::ConditionFailed(found)),
                 Err(Error::UnknownOutcome(_)) => Err(Failure::Unknown),
                 Err(Error::BadConnection(_) | Error::Failed(_)) => Err(Failure::NotApplied),
-                Err(Error::Invalid(why) | Error::Denied(why)) => panic!("{operation:?} is refused: {why}"),
+                Err(Error::Denied(_)) => Err(Failure::Denied),
+                Err(Error::Invalid(why)) => panic!("{operation:?} is invalid: {why}"),
             },
         }
     }
 }
 
-fn done(header: Option<v1::Header>, changed: u64, kvs: impl IntoIterator<Item = v1::KeyValue>) -> Done {
-    Done { revision: revision_of(header), changed, kvs: kvs.into_iter().collect(), more: false }
-}
-
-fn relation(ordering: Ordering) -> v1::compare::Result {
-    match ordering {
-        Ordering::Less => v1::compare::Result::Less,
-        Ordering::Equal => v1::compare::Result::Equal,
-        Ordering::Greater => v1::compare::Result::Greater,
+async fn by_library(client: &Client, operation: Operation, request_id: String) -> Result<Answer, Error> {
+    /// Separates a response from its header.
+    macro_rules! done {
+        ($variant:ident, $response:expr) => {{
+            let mut response = $response;
+            Answer::Done(revision_of(response.header.take()), OpResult::$variant(response))
+        }};
     }
-}
-
-async fn by_library(client: &Client, operation: Operation, request_id: String) -> Result<Done, Error> {
-    let ops = |ops: Vec<Op>| ops.into_iter().map(|op| v1::Op { op: Some(op) }).collect();
-    let get = |key: &str, serializable| v1::GetRequest { serializable, ..get_request(key) };
-    Ok(match operation {
-        Operation::Set { key, value, if_mod_revision, prev_kv } => {
-            let set = client
-                .set(v1::SetRequest { if_mod_revision, prev_kv, request_id, ..set_request(&key, &value) })
-                .await?;
-            done(set.header, 1, set.prev_kv)
+    Ok(match operation.op {
+        // The transaction that `If-Match: *` stands for, so that both can be sent under one id.
+        Op::Set(mut set) if operation.must_exist => {
+            let (key, result, operand) =
+                (set.key.clone(), Relation::Greater.into(), Some(Operand::Version(0)));
+            let compare = vec![v1::Compare { key, result, operand, ..Default::default() }];
+            let (if_lease, success) = (set.if_lease.take(), branch([Op::Set(set)]));
+            let txn = v1::TxnRequest { compare, success, if_lease, request_id, ..Default::default() };
+            let mut txn = client.txn(txn).await?;
+            match txn.results.pop().and_then(|result| result.result) {
+                Some(result) => Answer::Done(revision_of(txn.header), result),
+                None => Answer::ConditionFailed(0),
+            }
         }
-        Operation::Delete { key, if_mod_revision, prev_kv } => {
-            let gone = client
-                .delete(v1::DeleteRequest { key, if_mod_revision, prev_kv, request_id, ..Default::default() })
-                .await?;
-            done(gone.header, gone.deleted, gone.prev_kv)
+        Op::Set(set) => done!(Set, client.set(v1::SetRequest { request_id, ..set }).await?),
+        Op::Delete(delete) => match client.delete(v1::DeleteRequest { request_id, ..delete }).await? {
+            deleted if operation.must_exist && deleted.deleted == 0 => Answer::ConditionFailed(0),
+            deleted => done!(Delete, deleted),
+        },
+        Op::DeleteRange(delete) => {
+            done!(DeleteRange, client.delete_range(v1::DeleteRangeRequest { request_id, ..delete }).await?)
         }
-        Operation::DeleteRange { keys } => {
-            let (start, end) = (keys.start, keys.end);
-            let gone = client
-                .delete_range(v1::DeleteRangeRequest {
-                    start,
-                    end,
-                    prev_kv: true,
-                    request_id,
-                    ..Default::default()
-                })
-                .await?;
-            done(gone.header, gone.deleted, gone.prev_kvs)
-        }
-        Operation::Txn { key, ordering, revision, other, value } => {
-            let set = |key| Op::Set(set_request(key, &value));
-            let success = ops(vec![Op::Get(get(&other, false)), set(&key), set(&other)]);
-            let failure = ops(vec![Op::Delete(v1::DeleteRequest { key: other, ..Default::default() })]);
-            let operand = Some(v1::compare::Operand::ModRevision(revision));
-            let compare =
-                vec![v1::Compare { key, result: relation(ordering).into(), operand, ..Default::default() }];
-            let txn = client
-                .txn(v1::TxnRequest { compare, success, failure, request_id, ..Default::default() })
-                .await?;
-            assert_eq!(txn.succeeded, txn.results.len() == 3, "{txn:?}");
-            of_txn(txn)
-        }
-        Operation::Replace { key, value } => {
-            let success = ops(vec![Op::Set(set_request(&key, &value))]);
-            let txn = client.txn(v1::TxnRequest { success, request_id, ..if_it_exists(key) }).await?;
-            txn.succeeded
-                .then(|| of_txn(txn))
-                .ok_or(Error::ConditionFailed { found: 0, message: String::new() })?
-        }
-        Operation::Exists { key } => {
-            let txn = client.txn(if_it_exists(key)).await?;
-            Done { more: txn.succeeded, ..of_txn(txn) }
-        }
-        Operation::Get { key, serializable } => {
-            let got = client.get(get(&key, serializable)).await?;
-            done(got.header, 0, got.kv)
-        }
-        Operation::GetBoth { keys: [first, second], serializable } => {
-            let success = ops(vec![Op::Get(get(&first, serializable)), Op::Get(get(&second, true))]);
-            of_txn(client.txn(v1::TxnRequest { success, ..Default::default() }).await?)
-        }
-        Operation::List { after: start_after, reverse, limit, min_create_revision, serializable } => {
-            let prefix = "k/".to_owned();
-            let page = client
-                .list(v1::ListRequest {
-                    prefix,
-                    start_after,
-                    reverse,
-                    limit,
-                    min_create_revision,
-                    serializable,
-                    ..Default::default()
-                })
-                .await?;
-            Done { more: page.more, ..done(page.header, 0, page.kvs) }
-        }
+        Op::Get(get) => done!(Get, client.get(get).await?),
+        Op::List(list) => done!(List, client.list(list).await?),
+        Op::Txn(txn) => done!(Txn, client.txn(v1::TxnRequest { request_id, ..txn }).await?),
     })
 }
 
-fn if_it_exists(key: String) -> v1::TxnRequest {
-    let (result, operand) = (relation(Ordering::Greater).into(), Some(v1::compare::Operand::Version(0)));
-    v1::TxnRequest {
-        compare: vec![v1::Compare { key, result, operand, ..Default::default() }],
-        ..Default::default()
+/// A JSON object with those of these fields of a message that are set.
+macro_rules! fields {
+    ($message:expr, $($field:ident),+) => {{
+        let mut object = json!({$(stringify!($field): $message.$field),+});
+        let defaults = [Value::Null, json!(""), json!(0), json!(false)];
+        object.as_object_mut().expect("it is an object").retain(|_, value| !defaults.contains(value));
+        object
+    }};
+}
+
+/// The name of an operation in a transaction, and its fields without conditions.
+fn to_json(op: &Op) -> (&'static str, Value) {
+    match op {
+        Op::Set(set) => {
+            let mut object = fields!(set, key, prev_kv, lease, keep_lease, keep_value);
+            if !set.keep_value {
+                object["value"] = json!(set.value);
+            }
+            ("set", object)
+        }
+        Op::Delete(delete) => ("delete", fields!(delete, key, prev_kv)),
+        Op::DeleteRange(delete) => ("delete_range", fields!(delete, prefix, start, end, prev_kv, limit)),
+        Op::Get(get) => ("get", fields!(get, key, serializable)),
+        Op::List(list) => {
+            #[rustfmt::skip]
+            let mut object = fields!(
+                list, prefix, start, end, start_after, limit, keys_only, count_only, serializable, reverse,
+                min_mod_revision, max_mod_revision, min_create_revision, max_create_revision
+            );
+            object["sort"] = json!(list.sort().as_str_name());
+            ("list", object)
+        }
+        Op::Txn(txn) => {
+            let compare = txn.compare.iter().map(|compare| {
+                let (name, operand) = match compare.operand.as_ref().expect("it has an operand") {
+                    Operand::Value(value) => ("value", json!(value)),
+                    Operand::Version(version) => ("version", json!(version)),
+                    Operand::CreateRevision(revision) => ("create_revision", json!(revision)),
+                    Operand::ModRevision(revision) => ("mod_revision", json!(revision)),
+                    Operand::Lease(lease) => ("lease", json!(lease)),
+                    Operand::ValueBytes(_) => unreachable!("all values are text"),
+                };
+                let mut object = fields!(compare, key, prefix);
+                (object["result"], object[name]) = (json!(compare.result().as_str_name()), operand);
+                object
+            });
+            let [success, failure] = [&txn.success, &txn.failure].map(|ops| {
+                Value::from_iter(ops.iter().flat_map(|op| &op.op).map(|op| Value::from_iter([to_json(op)])))
+            });
+            ("txn", json!({"compare": Value::from_iter(compare), "success": success, "failure": failure}))
+        }
     }
 }
 
-fn of_txn(txn: v1::TxnResponse) -> Done {
-    let mut done = done(txn.header, 0, None);
-    for result in txn.results {
-        match result.result {
-            Some(OpResult::Set(_)) => done.changed += 1,
-            Some(OpResult::Delete(gone)) => done.changed += gone.deleted,
-            Some(OpResult::Get(got)) => done.kvs.extend(got.kv),
-            other => panic!("nobody has asked for {other:?}"),
-        }
-    }
-    done
+/// The fields of an object as the parameters of a URL.
+fn query(object: &Value) -> String {
+    let parameters = object.as_object().into_iter().flatten().map(|(name, value)| match value.as_str() {
+        Some(text) => format!("{name}={}", text.to_lowercase()),
+        None => format!("{name}={value}"),
+    });
+    parameters.collect::<Vec<_>>().join("&")
 }
 
-/// The first line of a request without the version, and its body.
-fn http_request(operation: &Operation) -> (String, String) {
-    let txn = |body: Value| ("POST /v1/txn".to_owned(), body.to_string());
-    let request = match operation {
-        Operation::Set { key, value, prev_kv, .. } => {
-            return (format!("PUT /v1/kv/{key}?prev_kv={prev_kv}"), value.clone());
-        }
-        Operation::Txn { key, ordering, revision, other, value } => {
-            let set = |key| json!({"set": {"key": key, "value": value}});
-            return txn(json!({
-                "compare": [{"key": key, "result": relation(*ordering).as_str_name(), "mod_revision": revision}],
-                "success": [{"get": {"key": other}}, set(key), set(other)],
-                "failure": [{"delete": {"key": other}}],
-            }));
-        }
-        Operation::GetBoth { keys: [first, second], serializable } => {
-            let get = |key, serializable| json!({"get": {"key": key, "serializable": serializable}});
-            return txn(json!({"success": [get(first, *serializable), get(second, true)]}));
-        }
-        Operation::Replace { key, value } => return (format!("PUT /v1/kv/{key}"), value.clone()),
-        Operation::Exists { key } => {
-            return txn(json!({"compare": [{"key": key, "result": "GREATER", "version": 0}]}));
-        }
-        Operation::Delete { key, prev_kv, .. } => format!("DELETE /v1/kv/{key}?prev_kv={prev_kv}"),
-        Operation::DeleteRange { keys } => {
-            format!("DELETE /v1/kv?start={}&end={}&prev_kv", keys.start, keys.end)
-        }
-        Operation::Get { key, serializable } => format!("GET /v1/kv/{key}?serializable={serializable}"),
-        Operation::List { after, reverse, limit, min_create_revision, serializable } => {
-            format!(
-                "GET /v1/kv?prefix=k/&start_after={after}&reverse={reverse}&limit={limit}&min_create_revision={min_create_revision}&serializable={serializable}"
-            )
-        }
-    };
-    (request, String::new())
+/// The first line of an HTTP request for this watch. Its position belongs in a header.
+pub(crate) fn watch_line(watch: &v1::WatchRequest) -> String {
+    let mut object = fields!(watch, key, prefix, start, end, initial, prev_kv, no_set, no_delete, no_net);
+    object["from"] = json!(watch.from_revision);
+    format!("GET /v1/watch?{}", query(&object))
 }
 
-async fn over_http(endpoint: &str, operation: &Operation, id: &str) -> Result<Answer, Failure> {
+/// Sends an operation over HTTP. `None`: there was no response.
+pub(crate) async fn send_http(
+    endpoint: &str,
+    token: Option<&str>,
+    operation: &Operation,
+    id: &str,
+) -> Option<http::Response> {
     let mut headers = vec!["accept: application/json".to_owned()];
+    headers.extend(token.map(|token| format!("authorization: Bearer {token}")));
     headers.extend((!id.is_empty()).then(|| format!("idempotency-key: {id}")));
-    if let Operation::Set { if_mod_revision: Some(asked), .. }
-    | Operation::Delete { if_mod_revision: Some(asked), .. } = operation
+    headers.extend(operation.must_exist.then(|| "if-match: *".to_owned()));
+    let (_, mut object) = to_json(&operation.op);
+    if let Op::Set(v1::SetRequest { if_mod_revision: Some(revision), .. })
+    | Op::Delete(v1::DeleteRequest { if_mod_revision: Some(revision), .. }) = operation.op
     {
-        headers.push(if *asked == 0 {
-            "if-none-match: *".to_owned()
-        } else {
-            format!("if-match: \"{asked}\"")
-        });
+        match (operation.uses_etag, revision) {
+            (true, 0) => headers.push("if-none-match: *".to_owned()),
+            (true, _) => headers.push(format!("if-match: \"{revision}\"")),
+            (false, _) => object["if_mod_revision"] = json!(revision),
+        }
     }
-    headers.extend(matches!(operation, Operation::Replace { .. }).then(|| "if-match: *".to_owned()));
-    let (request, body) = http_request(operation);
-    let mut response = http::send(endpoint, &request, &headers, &body).await.ok_or(Failure::Unknown)?;
+    if let Some(lease) = operation.fence() {
+        object["if_lease"] = json!(lease);
+    }
+    object.as_object_mut()?.retain(|name, _| name != "key" && name != "value");
+    let (line, body) = match &operation.op {
+        Op::Set(set) => (format!("PUT /v1/kv/{}?{}", set.key, query(&object)), set.value.clone()),
+        Op::Delete(delete) => (format!("DELETE /v1/kv/{}?{}", delete.key, query(&object)), String::new()),
+        Op::DeleteRange(_) => (format!("DELETE /v1/kv?{}", query(&object)), String::new()),
+        Op::Get(get) => (format!("GET /v1/kv/{}?{}", get.key, query(&object)), String::new()),
+        Op::List(_) => (format!("GET /v1/kv?{}", query(&object)), String::new()),
+        Op::Txn(_) => ("POST /v1/txn".to_owned(), object.to_string()),
+    };
+    http::send(endpoint, &line, &headers, &body).await
+}
+
+async fn http_answer(operation: &Operation, mut response: http::Response) -> Result<Answer, Failure> {
     let document = response.json().await.ok_or(Failure::Unknown)?;
     let revision = document["header"]["revision"].as_u64().or(response.number("lograft-revision"));
     match (response.status, revision) {
         (200 | 404, Some(revision)) => {
-            let is_set = matches!(operation, Operation::Set { .. } | Operation::Replace { .. });
-            let more = document
-                [if matches!(operation, Operation::Exists { .. }) { "succeeded" } else { "more" }]
-                == true;
+            let is_set = matches!(operation.op, Op::Set(_));
             let etag = if is_set { Some(revision) } else { document["kv"]["mod_revision"].as_u64() };
-            assert_eq!(response.number("etag"), etag, "the ETag of {request}");
-            let mut done = Done { revision, changed: is_set.into(), kvs: Vec::new(), more };
-            add(&document, &mut done);
-            Ok(Answer::Done(done))
+            assert_eq!(response.number("etag"), etag, "the ETag of {operation:?}");
+            Ok(Answer::Done(revision, from_json(to_json(&operation.op).0, &document)))
         }
-        (412, _) if document["message"].as_str().is_some_and(|message| message.contains("condition")) => {
-            Ok(Answer::ConditionFailed(response.number("etag").unwrap_or(0)))
+        (412, _) if let Some(found) = response.number(FOUND_MOD_REVISION) => {
+            assert_eq!(response.number("etag").unwrap_or(0), found, "the ETag of {operation:?}");
+            Ok(Answer::ConditionFailed(found))
         }
-        (400, _) => panic!("{request} is refused: {document}"),
+        (412, _) if response.is_not_applied() => Ok(Answer::NoKey),
+        (404, _) => Ok(Answer::NoLease),
+        (401 | 403, _) => Err(Failure::Denied),
+        (400, _) => panic!("{operation:?} is invalid: {document}"),
         _ => Err(if response.is_not_applied() { Failure::NotApplied } else { Failure::Unknown }),
     }
 }
 
-/// Adds what a document tells of keys.
-fn add(document: &Value, done: &mut Done) {
-    done.changed += document["deleted"].as_u64().unwrap_or(0);
-    done.kvs.extend(["kv", "prev_kv"].into_iter().filter_map(|name| key_value(&document[name])));
-    done.kvs.extend(["kvs", "prev_kvs"].into_iter().flat_map(|name| key_values(&document[name])));
-    for result in document["results"].as_array().into_iter().flatten() {
-        done.changed += u64::from(result["set"].is_object());
-        add(&result["get"], done);
-        add(&result["delete"], done);
+/// Reads the response to the operation of this name, without its header.
+fn from_json(name: &str, document: &Value) -> OpResult {
+    let (header, prev_kv) = (None, key_value(&document["prev_kv"]));
+    let (deleted, more) = (document["deleted"].as_u64().unwrap_or(0), document["more"] == true);
+    match name {
+        "set" => OpResult::Set(v1::SetResponse { header, prev_kv }),
+        "delete" => OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv }),
+        "delete_range" => {
+            let prev_kvs = key_values(&document["prev_kvs"]);
+            OpResult::DeleteRange(v1::DeleteRangeResponse { header, deleted, prev_kvs, more })
+        }
+        "get" => OpResult::Get(v1::GetResponse { header, kv: key_value(&document["kv"]) }),
+        "list" => {
+            let (kvs, count) = (key_values(&document["kvs"]), document["count"].as_u64());
+            OpResult::List(v1::ListResponse { header, kvs, more, count })
+        }
+        "txn" => {
+            let results = document["results"].as_array().into_iter().flatten().flat_map(Value::as_object);
+            let results = results
+                .flatten()
+                .map(|(name, result)| v1::OpResult { result: Some(from_json(name, result)) });
+            let succeeded = document["succeeded"] == true;
+            OpResult::Txn(v1::TxnResponse { header, succeeded, results: results.collect() })
+        }
+        _ => panic!("unknown result {name}: {document}"),
     }
 }

@@ -1,94 +1,57 @@
-//! What the operations of the workload do, written down once more, and the history that follows from their answers.
+//! The history that follows from the answers to all requests.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use lograft::client::v1::{Event, KeyValue, event};
+use lograft::client::v1::op_result::Result as OpResult;
+use lograft::client::v1::{Event, KeyValue, SetResponse, event};
 
+use super::execution::execute;
+use super::requests::Operation;
 use crate::{Map, Violation, require};
-
-/// A request, whichever door it takes.
-#[derive(Clone, Debug)]
-pub(super) enum Operation {
-    Set {
-        key: String,
-        value: String,
-        if_mod_revision: Option<u64>,
-        prev_kv: bool,
-    },
-    /// Sets a key if it exists.
-    Replace {
-        key: String,
-        value: String,
-    },
-    /// A transaction without operations: `more` says whether the key exists.
-    Exists {
-        key: String,
-    },
-    Delete {
-        key: String,
-        if_mod_revision: Option<u64>,
-        prev_kv: bool,
-    },
-    DeleteRange {
-        keys: Range<String>,
-    },
-    /// If the mod_revision of `key` compares so with `revision`, it reads `other` and sets both. If not, it deletes `other`.
-    Txn {
-        key: String,
-        ordering: Ordering,
-        revision: u64,
-        other: String,
-        value: String,
-    },
-    Get {
-        key: String,
-        serializable: bool,
-    },
-    /// A transaction that only reads. Its second read may always be stale, which must not make the first one so.
-    GetBoth {
-        keys: [String; 2],
-        serializable: bool,
-    },
-    List {
-        after: String,
-        reverse: bool,
-        limit: u32,
-        /// 0 and 1 select the same keys, but a node searches for them in another way.
-        min_create_revision: u64,
-        serializable: bool,
-    },
-}
-
-impl Operation {
-    /// Sets a key to its own name.
-    pub(super) fn set(key: &str) -> Self {
-        Self::Set { key: key.to_owned(), value: key.to_owned(), if_mod_revision: None, prev_kv: false }
-    }
-}
 
 /// What a response says.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Answer {
-    Done(Done),
+#[expect(clippy::large_enum_variant, reason = "most answers are the large variant")]
+pub(crate) enum Answer {
+    /// The revision in the header, and the rest of the response.
+    Done(u64, OpResult),
     /// The key has this mod_revision.
     ConditionFailed(u64),
-}
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Done {
-    pub(super) revision: u64,
-    /// How many keys were set or deleted.
-    pub(super) changed: u64,
-    /// What was read, or was there before.
-    pub(super) kvs: Vec<KeyValue>,
-    pub(super) more: bool,
+    /// The lease of a fence or of a Set does not exist.
+    NoLease,
+    /// The key of a Set with `keep_value` or `keep_lease` does not exist.
+    NoKey,
 }
 
 impl Answer {
     pub(super) fn stored(revision: u64) -> Self {
-        Self::Done(Done { revision, changed: 1, ..Done::default() })
+        Self::Done(revision, OpResult::Set(SetResponse::default()))
+    }
+
+    /// The revision of the change, if the request changed a key.
+    pub(crate) fn changed_at(&self) -> Option<u64> {
+        let Self::Done(revision, result) = self else { return None };
+        is_change(result).then_some(*revision)
+    }
+
+    /// The first key that a Get or a List returned.
+    pub(crate) fn first_kv(&self) -> Option<&KeyValue> {
+        match self {
+            Self::Done(_, OpResult::Get(got)) => got.kv.as_ref(),
+            Self::Done(_, OpResult::List(page)) => page.kvs.first(),
+            _ => None,
+        }
+    }
+}
+
+fn is_change(result: &OpResult) -> bool {
+    match result {
+        OpResult::Set(_) => true,
+        OpResult::Delete(delete) => delete.deleted > 0,
+        OpResult::DeleteRange(delete) => delete.deleted > 0,
+        OpResult::Get(_) | OpResult::List(_) => false,
+        OpResult::Txn(txn) => txn.results.iter().flat_map(|op| &op.result).any(is_change),
     }
 }
 
@@ -119,16 +82,10 @@ pub(super) struct History {
     last: u64,
 }
 
-/// Keys, and their new values; `None`: the key is deleted.
-type Changes = Vec<(String, Option<String>)>;
-
 impl History {
     /// Plays the calls that have changed something, each of which must have taken the next revision.
     pub(super) fn of(calls: &[Call]) -> Result<Self, Violation> {
-        let writes = calls.iter().filter_map(|call| match &call.answer {
-            Answer::Done(done) if done.changed > 0 => Some((done.revision, call)),
-            Answer::Done(_) | Answer::ConditionFailed(_) => None,
-        });
+        let writes = calls.iter().filter_map(|call| Some((call.answer.changed_at()?, call)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(revision, _)| *revision);
         let mut history = Self { last: 1, ..Self::default() };
@@ -139,19 +96,10 @@ impl History {
                 "no write was told revision {}: one was applied twice, or in silence",
                 history.last + 1
             );
-            for (key, value) in history.carry_out(&call.operation, history.last).1 {
-                let (create_revision, version) = history
-                    .get(&key, history.last)
-                    .map_or((revision, 1), |prev| (prev.create_revision, prev.version + 1));
-                let kv = |value| KeyValue {
-                    key: key.clone(),
-                    value,
-                    create_revision,
-                    mod_revision: revision,
-                    version,
-                    ..Default::default()
-                };
-                history.keys.entry(key.clone()).or_default().insert(revision, value.map(kv));
+            let before = history.shared_keys_at(history.last);
+            let (_, after) = execute(&call.operation, &before, history.last);
+            for key in before.keys().chain(after.keys()).filter(|key| before.get(*key) != after.get(*key)) {
+                history.keys.entry(key.clone()).or_default().insert(revision, after.get(key).cloned());
             }
             history.sent_after.push(call.known.calls);
             history.last = revision;
@@ -161,71 +109,22 @@ impl History {
 
     /// Checks that the answer of the call at this position was true between its request and its response.
     pub(super) fn judge(&self, position: usize, call: &Call) -> Result<(), Violation> {
-        let expected = |at| self.carry_out(&call.operation, at).0;
+        let expected = |at| execute(&call.operation, &self.shared_keys_at(at), at).0;
         let possible_writes = self.sent_after.iter().take_while(|answered| **answered <= position).count();
         let mut possible = call.known.revision..=1 + possible_writes as u64;
-        let Answer::Done(done) = &call.answer else {
+        let Answer::Done(revision, _) = &call.answer else {
             require!(possible.any(|at| expected(at) == call.answer), "this was not so at its time: {call:?}");
             return Ok(());
         };
-        let at = done.revision - u64::from(done.changed > 0);
+        let at = revision - u64::from(call.answer.changed_at().is_some());
         require!(possible.contains(&at), "an answer is of the past, or of a revision that is gone: {call:?}");
         require!(expected(at) == call.answer, "{call:?} should be {:?}", expected(at));
         Ok(())
     }
 
-    /// What an operation does to the keys as they were at a revision.
-    fn carry_out(&self, operation: &Operation, at: u64) -> (Answer, Changes) {
-        let get = |key: &String| Vec::from_iter(self.get(key, at).cloned());
-        let modified = |key: &String| self.get(key, at).map_or(0, |kv| kv.mod_revision);
-        let deleted = |kvs: &[KeyValue]| kvs.iter().map(|kv| (kv.key.clone(), None)).collect();
-        let prev = |key, is_wanted: &bool| if *is_wanted { get(key) } else { Vec::new() };
-        let mut more = false;
-        let (changes, kvs): (Changes, _) = match operation {
-            Operation::Set { key, if_mod_revision: Some(asked), .. }
-            | Operation::Delete { key, if_mod_revision: Some(asked), .. }
-                if modified(key) != *asked =>
-            {
-                return (Answer::ConditionFailed(modified(key)), Vec::new());
-            }
-            Operation::Set { key, value, prev_kv, .. } => {
-                (vec![(key.clone(), Some(value.clone()))], prev(key, prev_kv))
-            }
-            Operation::Delete { key, prev_kv, .. } => (deleted(&get(key)), prev(key, prev_kv)),
-            Operation::DeleteRange { keys } => {
-                let gone: Vec<_> = self.keys_at(keys, at).into_values().collect();
-                (deleted(&gone), gone)
-            }
-            Operation::Txn { key, ordering, revision, other, value }
-                if modified(key).cmp(revision) == *ordering =>
-            {
-                ([key, other].map(|key| (key.clone(), Some(value.clone()))).into(), get(other))
-            }
-            Operation::Txn { other, .. } => (deleted(&get(other)), Vec::new()),
-            Operation::Replace { key, .. } if modified(key) == 0 => {
-                return (Answer::ConditionFailed(0), Vec::new());
-            }
-            Operation::Replace { key, value } => (vec![(key.clone(), Some(value.clone()))], Vec::new()),
-            Operation::Exists { key } => {
-                more = modified(key) > 0;
-                (Vec::new(), Vec::new())
-            }
-            Operation::Get { key, .. } => (Vec::new(), get(key)),
-            Operation::GetBoth { keys, .. } => (Vec::new(), keys.iter().flat_map(get).collect()),
-            Operation::List { after, reverse, limit, .. } => {
-                let mut kvs: Vec<_> = match reverse {
-                    false => {
-                        self.keys_at(&(format!("{after}\0").."k0".to_owned()), at).into_values().collect()
-                    }
-                    true => self.keys_at(&("k/".to_owned()..after.clone()), at).into_values().rev().collect(),
-                };
-                more = kvs.len() > *limit as usize;
-                kvs.truncate(*limit as usize);
-                (Vec::new(), kvs)
-            }
-        };
-        let (revision, changed) = (at + u64::from(!changes.is_empty()), changes.len() as u64);
-        (Answer::Done(Done { revision, changed, kvs, more }), changes)
+    /// The keys that an operation can find: every key outside `k/` is set only once.
+    fn shared_keys_at(&self, at: u64) -> Map {
+        self.keys_at(&("k/".to_owned().."k0".to_owned()), at)
     }
 
     fn get(&self, key: &str, at: u64) -> Option<&KeyValue> {

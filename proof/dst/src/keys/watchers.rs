@@ -13,8 +13,10 @@ use lograft_kv::Position;
 use serde_json::Value;
 use tokio::time::timeout;
 
+use super::doors::watch_line;
 use super::model::History;
-use super::{Shared, key};
+use super::requests::Generator;
+use super::{LEASE, Shared, WATCHERS};
 use crate::cluster::{Cluster, DELETIONS_AGE_MS};
 use crate::http::{self, key_value};
 use crate::simulation::Task;
@@ -36,65 +38,45 @@ struct Watcher {
     transcript: Transcript,
     seen: Shared,
     chance: Chance,
+    /// It stops reading for seconds at a time.
+    is_slow: bool,
 }
 
 /// Starts a watcher, which ends once it has been told everything. By its number, it leaves it to the library to go on at
-/// another node, does that itself, or reads Server-Sent Events.
+/// another node, does that itself, or reads Server-Sent Events. From number [`WATCHERS`] on, it replaces its watch by a
+/// new one again and again.
 pub(super) fn spawn(
     cluster: &mut Cluster,
     number: u64,
     seen: &Shared,
     chance: &mut Chance,
-) -> Task<Transcript> {
-    let mut request = v1::WatchRequest { prev_kv: chance.percent(50), ..Default::default() };
-    let keys = match chance.below(5) {
-        0 => {
-            request.key = key(WATCHED);
-            key(WATCHED)..key(WATCHED + 1)
-        }
-        1 | 2 => {
-            (request.start, request.end) =
-                (key(chance.below(WATCHED + 1)), key(WATCHED + chance.between(1, 9)));
-            request.start.clone()..request.end.clone()
-        }
-        _ => {
-            "k/".clone_into(&mut request.prefix);
-            "k/".to_owned().."k0".to_owned()
-        }
-    };
-    match chance.below(4) {
-        0 => request.from_revision = chance.between(1, 30),
-        1 => {}
-        _ => request.initial = true,
-    }
-    match chance.below(12) {
-        0 => request.no_set = true,
-        1 => request.no_delete = true,
-        2 | 3 => request.no_net = number % 3 != 2,
-        _ => {}
-    }
+) -> Task<Vec<Transcript>> {
     let mut nodes = cluster.all();
     chance.shuffle(&mut nodes);
     let (of_all, endpoints) = (cluster.client(&nodes), cluster.endpoints());
     let of_each: Vec<_> = nodes.iter().map(|node| cluster.client(&[*node])).collect();
-    let transcript = Transcript { name: format!("watcher {number}"), request, keys, responses: Vec::new() };
-    let mut watcher = Watcher { transcript, seen: Arc::clone(seen), chance: Chance::new(chance.seed(), 0) };
+    let (seen, mut requests) = (Arc::clone(seen), Generator::new(chance.seed(), "k/", LEASE));
     cluster.spawn(async move {
-        sleep_ms(watcher.chance.below(8_000)).await;
-        loop {
-            let (node, stay) = (watcher.chance.index(nodes.len()), watcher.chance.pick(&[1, 2, 5, 40]));
-            let has_ended = match number % 3 {
-                0 => watcher.by_library(&of_all, u64::MAX).await,
-                1 => watcher.by_library(&of_each[node], stay).await,
-                _ => watcher.over_http(&endpoints[node], stay).await.unwrap_or(false),
+        let mut transcripts = Vec::new();
+        sleep_ms(requests.chance.below(8_000)).await;
+        while !locked(&seen).has_ended {
+            let request = requests.watch(locked(&seen).newest);
+            let mut watcher = Watcher {
+                transcript: Transcript::new(format!("watcher {number}"), request),
+                seen: Arc::clone(&seen),
+                chance: Chance::new(requests.chance.seed(), 0),
+                is_slow: requests.chance.percent(30),
             };
-            if has_ended {
-                return watcher.transcript;
+            let watching = watcher.run(number % 3, &of_all, &of_each, &endpoints);
+            if number < WATCHERS {
+                watching.await;
+            } else {
+                drop(timeout(Duration::from_millis(requests.chance.below(1_500)), watching).await);
             }
-            // Now and then it is away for so long that deletions are forgotten.
-            let is_long = watcher.chance.percent(8) && !locked(&watcher.seen).has_ended;
-            sleep_ms(watcher.chance.below(if is_long { 3 * DELETIONS_AGE_MS } else { 200 })).await;
+            transcripts.push(watcher.transcript);
+            sleep_ms(requests.chance.below(200)).await;
         }
+        transcripts
     })
 }
 
@@ -160,8 +142,33 @@ pub(super) fn wait_through_an_install(cluster: &mut Cluster) -> Result<(), Viola
 }
 
 impl Watcher {
-    fn position(&self) -> String {
-        self.transcript.responses.last().map(|last| last.position.clone()).unwrap_or_default()
+    async fn run(&mut self, kind: u64, of_all: &Client, of_each: &[Client], endpoints: &[String]) {
+        loop {
+            let (node, stay) = (self.chance.index(endpoints.len()), self.chance.pick(&[1, 2, 5, 40]));
+            let has_ended = match kind {
+                0 => self.by_library(of_all, u64::MAX).await,
+                1 => self.by_library(&of_each[node], stay).await,
+                _ => self.over_http(&endpoints[node], stay).await.unwrap_or(false),
+            };
+            if has_ended {
+                return;
+            }
+            // Now and then it is away for so long that deletions are forgotten.
+            let is_long = self.chance.percent(8) && !locked(&self.seen).has_ended;
+            sleep_ms(self.chance.below(if is_long { 3 * DELETIONS_AGE_MS } else { 200 })).await;
+        }
+    }
+
+    /// The request that resumes the watch: at its position, or sometimes after its revision if that is equivalent.
+    fn resumed(&mut self) -> v1::WatchRequest {
+        let Transcript { request, responses, .. } = &self.transcript;
+        let position = responses.last().map(|last| last.position.clone()).unwrap_or_default();
+        match Position::parse(&position) {
+            Some(at) if at.is_whole() && self.chance.percent(25) => {
+                v1::WatchRequest { from_revision: at.complete.get() + 1, initial: false, ..request.clone() }
+            }
+            _ => v1::WatchRequest { position, ..request.clone() },
+        }
     }
 
     /// Takes a response, and sometimes its time. Returns whether that was the end.
@@ -169,17 +176,23 @@ impl Watcher {
         let v1::WatchResponse { events, net, restart, position, .. } = &response;
         tracing::debug!(events = events.len(), net, restart, position, "{} hears", self.transcript.name);
         let is_last = locked(&self.seen).last.is_some_and(|last| response.complete_revision >= last);
-        self.transcript.responses.push(response);
+        // A node that has not reached `from_revision` reports no position.
+        if !response.position.is_empty()
+            || !response.events.is_empty()
+            || self.transcript.responses.is_empty()
+        {
+            self.transcript.responses.push(response);
+        }
         if self.chance.percent(3) {
-            sleep_ms(self.chance.below(500)).await;
+            let is_long = self.is_slow && !locked(&self.seen).has_ended;
+            sleep_ms(self.chance.below(if is_long { 15_000 } else { 500 })).await;
         }
         is_last
     }
 
     /// Listens for so many responses. Returns whether it has heard the end.
     async fn by_library(&mut self, client: &Client, responses: u64) -> bool {
-        let request = v1::WatchRequest { position: self.position(), ..self.transcript.request.clone() };
-        let mut watch = client.watch(request).with_silence(Duration::from_secs(2));
+        let mut watch = client.watch(self.resumed()).with_silence(Duration::from_secs(2));
         for _ in 0..responses {
             match watch.next().await {
                 Ok(response) => {
@@ -196,32 +209,19 @@ impl Watcher {
 
     /// The same as a browser does it; `None`: the stream broke off.
     async fn over_http(&mut self, endpoint: &str, responses: u64) -> Option<bool> {
-        let v1::WatchRequest {
-            key,
-            prefix,
-            start,
-            end,
-            from_revision,
-            initial,
-            prev_kv,
-            no_set,
-            no_delete,
-            ..
-        } = &self.transcript.request;
-        let mut request = format!(
-            "GET /v1/watch?from={from_revision}&initial={initial}&prev_kv={prev_kv}&no_set={no_set}&no_delete={no_delete}"
-        );
-        let range = [("key", key), ("prefix", prefix), ("start", start), ("end", end)];
-        request.extend(
-            range.iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| format!("&{name}={text}")),
-        );
-        let last = Some(self.position()).filter(|id| !id.is_empty()).map(|id| format!("last-event-id: {id}"));
-        let mut stream = http::send(endpoint, &request, last.as_slice(), "")
-            .await
-            .filter(|response| response.status == 200)?;
+        let request = self.resumed();
+        let last = (!request.position.is_empty()).then(|| format!("last-event-id: {}", request.position));
+        let mut stream = http::send(endpoint, &watch_line(&request), last.as_slice(), "").await?;
+        let is_compacted = |error: Value| request.no_net && error["code"] == "OUT_OF_RANGE";
+        if stream.status != 200 {
+            return stream.json().await.map(is_compacted);
+        }
         for _ in 0..responses {
-            let fields = stream.fields().await.filter(|fields| !fields.contains_key("event"))?;
-            if self.hear(of_event(&fields, self.transcript.request.from_revision)).await {
+            let fields = stream.fields().await?;
+            if fields.contains_key("event") {
+                return serde_json::from_str(&fields["data"]).ok().map(is_compacted);
+            }
+            if self.hear(of_event(&fields, request.from_revision)).await {
                 return Some(true);
             }
         }
@@ -251,6 +251,16 @@ fn of_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchR
 }
 
 impl Transcript {
+    fn new(name: String, request: v1::WatchRequest) -> Self {
+        let keys = match &request {
+            v1::WatchRequest { key, .. } if !key.is_empty() => key.clone()..format!("{key}\0"),
+            v1::WatchRequest { start, end, .. } => {
+                start.as_str().max("k/").to_owned()..if end.is_empty() { "k0" } else { end }.to_owned()
+            }
+        };
+        Self { name, request, keys, responses: Vec::new() }
+    }
+
     /// Checks that each change was told once and in order, or else a difference that says so, and that a copy is right whenever
     /// its position says that it is of one revision.
     pub(super) fn judge(&self, history: &History) -> Result<(), Violation> {
@@ -262,15 +272,19 @@ impl Transcript {
         };
         let mut copy = history.keys_at(keys, known);
         let mut told = Position::default();
+        let is_wanted =
+            |event: &v1::Event| !if event.r#type() == Type::Set { request.no_set } else { request.no_delete };
         for response in responses {
             let (position, complete) = (&response.position, response.complete_revision);
             if response.net {
                 require!(!request.no_net || !told.is_whole(), "{name} wants no difference: {response:?}");
+                require!(
+                    response.events.iter().all(is_wanted),
+                    "{name} receives filtered events: {response:?}"
+                );
             } else {
                 let mut expected = history.events(keys, known, complete);
-                expected.retain(|event| {
-                    !if event.r#type() == Type::Set { request.no_set } else { request.no_delete }
-                });
+                expected.retain(is_wanted);
                 expected.iter_mut().for_each(|event| drop(event.prev_kv.take_if(|_| !request.prev_kv)));
                 require!(complete >= known, "{name} is taken back from {known} to {position}");
                 require!(

@@ -3,8 +3,10 @@
 use lograft::client::v1::change_auth_request::Change;
 use lograft::client::v1::op::Op;
 use lograft::client::{Client, v1};
+use lograft_fuzzing::chance::Chance;
 
 use super::OWN;
+use crate::keys::doors::Door;
 use crate::{get_request, http, revision_of, set_request};
 
 /// A lease that belongs to the operator.
@@ -103,6 +105,14 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    /// gRPC or HTTP.
+    pub(super) fn door(&self, chance: &mut Chance) -> Door {
+        match chance.percent(50) {
+            true => Door::Library(self.client.clone()),
+            false => Door::Http(self.endpoint.clone(), self.token.clone()),
+        }
+    }
+
     /// Tries something. Returns the revision at which it was served, if it was.
     pub(super) async fn act(&self, act: Act, key: &str, serializable: bool) -> Option<u64> {
         let (client, id, key) = (&self.client, OPERATORS_LEASE, key.to_owned());
@@ -193,10 +203,10 @@ impl Caller {
         self.send(request, None).await?.number(header)
     }
 
-    /// Sends a request over HTTP, with this id.
-    pub(super) async fn send(&self, request: &str, id: Option<&str>) -> Option<http::Response> {
+    /// Sends a request over HTTP, with an optional further header.
+    pub(super) async fn send(&self, request: &str, header: Option<String>) -> Option<http::Response> {
         let authorization = self.token.iter().map(|token| format!("authorization: Bearer {token}"));
-        let headers: Vec<_> = authorization.chain(id.map(|id| format!("idempotency-key: {id}"))).collect();
+        let headers: Vec<_> = authorization.chain(header).collect();
         http::send(&self.endpoint, request, &headers, "").await
     }
 }

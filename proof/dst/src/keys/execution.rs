@@ -1,0 +1,161 @@
+//! What each request does to a map of keys, implemented independently of the server.
+
+use std::cmp::Ordering;
+
+use lograft::client::v1;
+use lograft::client::v1::compare::{Operand, Result as Relation};
+use lograft::client::v1::list_request::Sort;
+use lograft::client::v1::op::Op;
+use lograft::client::v1::op_result::Result as OpResult;
+
+use super::model::Answer;
+use super::requests::{MISSING_LEASE, Operation};
+use crate::Map;
+
+/// The answer to an operation on the keys of a revision, and the keys afterwards.
+pub(super) fn execute(operation: &Operation, before: &Map, revision: u64) -> (Answer, Map) {
+    let mut execution = Execution { before, keys: before.clone(), next: revision + 1 };
+    match check_conditions(operation, before).and_then(|()| execution.run(&operation.op)) {
+        Ok(result) => (Answer::Done(revision + u64::from(execution.keys != *before), result), execution.keys),
+        Err(refusal) => (refusal, before.clone()),
+    }
+}
+
+fn check_conditions(operation: &Operation, keys: &Map) -> Result<(), Answer> {
+    if operation.fence() == Some(MISSING_LEASE) {
+        return Err(Answer::NoLease);
+    }
+    if let Op::Set(v1::SetRequest { key, if_mod_revision, .. })
+    | Op::Delete(v1::DeleteRequest { key, if_mod_revision, .. }) = &operation.op
+    {
+        let found = keys.get(key).map_or(0, |kv| kv.mod_revision);
+        if if_mod_revision.is_some_and(|wanted| wanted != found) || operation.must_exist && found == 0 {
+            return Err(Answer::ConditionFailed(found));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a key is in the range of a request. An empty bound is none.
+fn is_in_range(key: &str, prefix: &str, start: &str, end: &str) -> bool {
+    key.starts_with(prefix) && key >= start && (end.is_empty() || key < end)
+}
+
+struct Execution<'a> {
+    /// Comparisons at every depth see these keys.
+    before: &'a Map,
+    keys: Map,
+    /// The revision of the changes.
+    next: u64,
+}
+
+impl Execution<'_> {
+    fn run(&mut self, op: &Op) -> Result<OpResult, Answer> {
+        let header = None;
+        Ok(match op {
+            Op::Set(set) => {
+                OpResult::Set(v1::SetResponse { header, prev_kv: self.set(set)?.filter(|_| set.prev_kv) })
+            }
+            Op::Delete(delete) => {
+                let prev = self.keys.remove(&delete.key);
+                let (deleted, prev_kv) = (prev.is_some().into(), prev.filter(|_| delete.prev_kv));
+                OpResult::Delete(v1::DeleteResponse { header, deleted, prev_kv })
+            }
+            Op::DeleteRange(v1::DeleteRangeRequest { prefix, start, end, prev_kv, .. }) => {
+                let removed = self.keys.extract_if(.., |key, _| is_in_range(key, prefix, start, end));
+                let removed: Vec<_> = removed.map(|(_, kv)| kv).collect();
+                let (deleted, prev_kvs) = (removed.len() as u64, if *prev_kv { removed } else { Vec::new() });
+                OpResult::DeleteRange(v1::DeleteRangeResponse { header, deleted, prev_kvs, more: false })
+            }
+            Op::Get(get) => OpResult::Get(v1::GetResponse { header, kv: self.keys.get(&get.key).cloned() }),
+            Op::List(list) => OpResult::List(self.list(list)),
+            Op::Txn(txn) => {
+                let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
+                let mut results = Vec::new();
+                for op in if succeeded { &txn.success } else { &txn.failure }.iter().flat_map(|op| &op.op) {
+                    results.push(v1::OpResult { result: Some(self.run(op)?) });
+                }
+                OpResult::Txn(v1::TxnResponse { header, succeeded, results })
+            }
+        })
+    }
+
+    /// Returns what the key held before.
+    fn set(&mut self, set: &v1::SetRequest) -> Result<Option<v1::KeyValue>, Answer> {
+        let prev = match self.keys.get(&set.key) {
+            None if set.keep_value || set.keep_lease => return Err(Answer::NoKey),
+            _ if set.lease == MISSING_LEASE => return Err(Answer::NoLease),
+            None => v1::KeyValue { key: set.key.clone(), create_revision: self.next, ..Default::default() },
+            Some(prev) => prev.clone(),
+        };
+        let kv = v1::KeyValue {
+            value: if set.keep_value { &prev.value } else { &set.value }.clone(),
+            lease: if set.keep_lease { prev.lease } else { set.lease },
+            mod_revision: self.next,
+            version: prev.version + 1,
+            ..prev
+        };
+        Ok(self.keys.insert(set.key.clone(), kv))
+    }
+
+    fn list(&self, list: &v1::ListRequest) -> v1::ListResponse {
+        let is_within = |revision, min, max| min <= revision && (max == 0 || revision <= max);
+        let direction = if list.reverse { Ordering::Less } else { Ordering::Greater };
+        let is_selected = |kv: &&v1::KeyValue| {
+            is_in_range(&kv.key, &list.prefix, &list.start, &list.end)
+                && (list.start_after.is_empty() || kv.key.cmp(&list.start_after) == direction)
+                && is_within(kv.mod_revision, list.min_mod_revision, list.max_mod_revision)
+                && is_within(kv.create_revision, list.min_create_revision, list.max_create_revision)
+        };
+        let mut kvs: Vec<_> = self.keys.values().filter(is_selected).cloned().collect();
+        if list.count_only {
+            return v1::ListResponse { count: Some(kvs.len() as u64), ..Default::default() };
+        }
+        kvs.sort_by_key(|kv| match list.sort() {
+            Sort::Key => 0,
+            Sort::Version => kv.version,
+            Sort::CreateRevision => kv.create_revision,
+            Sort::ModRevision => kv.mod_revision,
+        });
+        if list.reverse {
+            kvs.reverse();
+        }
+        let more = list.limit > 0 && kvs.len() > list.limit as usize;
+        if more {
+            kvs.truncate(list.limit as usize);
+        }
+        if list.keys_only {
+            kvs.iter_mut().for_each(|kv| kv.value.clear());
+        }
+        v1::ListResponse { kvs, more, ..Default::default() }
+    }
+
+    fn holds(&self, compare: &v1::Compare) -> bool {
+        let holds_for = |kv: &v1::KeyValue| {
+            let ordering = match compare.operand.as_ref().expect("it has an operand") {
+                Operand::Value(_) if kv.version == 0 => return false,
+                Operand::Value(value) => kv.value.cmp(value),
+                Operand::Version(version) => kv.version.cmp(version),
+                Operand::CreateRevision(revision) => kv.create_revision.cmp(revision),
+                Operand::ModRevision(revision) => kv.mod_revision.cmp(revision),
+                Operand::Lease(lease) => kv.lease.cmp(lease),
+                Operand::ValueBytes(_) => unreachable!("all values are text"),
+            };
+            match compare.result() {
+                Relation::Equal => ordering.is_eq(),
+                Relation::NotEqual => ordering.is_ne(),
+                Relation::Greater => ordering.is_gt(),
+                Relation::Less => ordering.is_lt(),
+            }
+        };
+        let is_target = |kv: &&v1::KeyValue| {
+            if compare.prefix.is_empty() {
+                kv.key == compare.key
+            } else {
+                kv.key.starts_with(&compare.prefix)
+            }
+        };
+        let mut targets = self.before.values().filter(is_target).peekable();
+        if targets.peek().is_none() { holds_for(&v1::KeyValue::default()) } else { targets.all(holds_for) }
+    }
+}
