@@ -159,8 +159,9 @@ async fn use_rights(caller: Caller, seen: Shared, mut chance: Chance) {
     let mut requests = Generator::new(chance.seed(), OWN_PREFIX, 0);
     while !locked(&seen).has_ended {
         let operation = if chance.percent(50) { requests.write() } else { requests.read() }.with_fence(None);
-        // A transaction without keys needs no permission.
+        // An empty range needs no permission, and a transaction without comparisons may have nothing else.
         if !matches!(&operation.op, v1::op::Op::Txn(txn) if txn.compare.is_empty())
+            && !requests.misses_all_keys(&operation.op)
             && let Ok(Answer::Done(revision, _)) = caller.door(&mut chance).send(&operation, "").await
         {
             locked(&seen).served.push((revision, format!("{operation:?}")));

@@ -1,7 +1,5 @@
 //! What each request does to a map of keys, implemented independently of the server.
 
-use std::cmp::Ordering;
-
 use lograft::client::v1;
 use lograft::client::v1::compare::{Operand, Result as Relation};
 use lograft::client::v1::list_request::Sort;
@@ -9,7 +7,7 @@ use lograft::client::v1::op::Op;
 use lograft::client::v1::op_result::Result as OpResult;
 
 use super::model::Answer;
-use super::requests::{MISSING_LEASE, Operation};
+use super::requests::{MISSING_LEASE, Operation, is_in_range, is_listed};
 use crate::Map;
 
 /// The answer to an operation on the keys of a revision, and the keys afterwards.
@@ -34,11 +32,6 @@ fn check_conditions(operation: &Operation, keys: &Map) -> Result<(), Answer> {
         }
     }
     Ok(())
-}
-
-/// Whether a key is in the range of a request. An empty bound is none.
-fn is_in_range(key: &str, prefix: &str, start: &str, end: &str) -> bool {
-    key.starts_with(prefix) && key >= start && (end.is_empty() || key < end)
 }
 
 struct Execution<'a> {
@@ -100,10 +93,8 @@ impl Execution<'_> {
 
     fn list(&self, list: &v1::ListRequest) -> v1::ListResponse {
         let is_within = |revision, min, max| min <= revision && (max == 0 || revision <= max);
-        let direction = if list.reverse { Ordering::Less } else { Ordering::Greater };
         let is_selected = |kv: &&v1::KeyValue| {
-            is_in_range(&kv.key, &list.prefix, &list.start, &list.end)
-                && (list.start_after.is_empty() || kv.key.cmp(&list.start_after) == direction)
+            is_listed(&kv.key, list)
                 && is_within(kv.mod_revision, list.min_mod_revision, list.max_mod_revision)
                 && is_within(kv.create_revision, list.min_create_revision, list.max_create_revision)
         };

@@ -85,6 +85,18 @@ fn leaves(op: &Op) -> Vec<&Op> {
     txn.success.iter().chain(&txn.failure).flat_map(|op| &op.op).flat_map(leaves).collect()
 }
 
+/// Whether a key is in the range of a request. An empty bound is none.
+pub(super) fn is_in_range(key: &str, prefix: &str, start: &str, end: &str) -> bool {
+    key.starts_with(prefix) && key >= start && (end.is_empty() || key < end)
+}
+
+/// Whether a key is in the range of a List, and after its previous page.
+pub(super) fn is_listed(key: &str, list: &v1::ListRequest) -> bool {
+    let after = list.start_after.as_str();
+    is_in_range(key, &list.prefix, &list.start, &list.end)
+        && (after.is_empty() || if list.reverse { key < after } else { key > after })
+}
+
 pub(crate) fn branch(ops: impl IntoIterator<Item = Op>) -> Vec<v1::Op> {
     ops.into_iter().map(|op| v1::Op { op: Some(op) }).collect()
 }
@@ -114,6 +126,15 @@ impl Generator {
     fn any_key(&mut self) -> String {
         let number = self.chance.below(KEYS);
         self.key(number)
+    }
+
+    /// Whether the range of a List or a DeleteRange excludes all of this generator's keys.
+    pub(crate) fn misses_all_keys(&self, op: &Op) -> bool {
+        (0..KEYS).map(|number| self.key(number)).all(|key| match op {
+            Op::List(list) => !is_listed(&key, list),
+            Op::DeleteRange(delete) => !is_in_range(&key, &delete.prefix, &delete.start, &delete.end),
+            Op::Set(_) | Op::Delete(_) | Op::Get(_) | Op::Txn(_) => false,
+        })
     }
 
     fn maybe_lease(&mut self) -> Option<u64> {

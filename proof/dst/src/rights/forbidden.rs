@@ -84,6 +84,10 @@ fn operation(chance: &mut Chance) -> Operation {
             (Op::Txn(v1::TxnRequest { compare: vec![compare], ..Default::default() }), &mut unreadable)
         }
     };
+    // An empty range needs no permission.
+    if generator.misses_all_keys(&part) {
+        return operation(chance);
+    }
     let op =
         if chance.percent(30) { part } else { Generator::new(chance.seed(), OWN_PREFIX, 0).nest(part, 3) };
     let mut operation = generator.with_condition(op);
