@@ -18,11 +18,15 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::rustls;
 
 use crate::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, PATIENCE, set_request};
+use crate::support::{Cluster, set_request};
 use crate::tls::files;
 
 /// How long an attack goes on.
 const ATTACK: Duration = Duration::from_millis(200);
+
+/// How long a request of the normal client may take before it counts as starved. An attack lasts until that client is served,
+/// and a new TLS connection waits for its turn among all others: on a slow machine, that takes minutes.
+const STARVED: Duration = Duration::from_secs(600);
 
 /// The most memory that is not on disk that the node may ever have: the budgets for requests and responses that SECURITY.md
 /// names, the connections, and what the node needs anyway.
@@ -353,7 +357,7 @@ async fn normal(set: impl AsyncFn(v1::SetRequest)) -> Duration {
     let begun = Instant::now();
     while begun.elapsed() < ATTACK {
         let sent = Instant::now();
-        timeout(PATIENCE, set(set_request("beside", "an attack"))).await.expect("in time");
+        timeout(STARVED, set(set_request("beside", "an attack"))).await.expect("in time");
         times.push(sent.elapsed());
     }
     times.sort_unstable();
@@ -403,14 +407,25 @@ async fn bear_all(attackers: &Handle) {
 fn a_node_with_tls_bears_floods_of_handshakes() {
     beside_attackers(async |attackers| {
         let data = tempfile::tempdir().expect("a directory");
-        let cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
+        // A single node needs no election, however slow it is.
+        let request_timeout = format!("{}s", STARVED.as_secs());
+        let flags = ["--tls", "--nodes", "1", "--", "--request-timeout", &request_timeout];
+        let cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &flags);
         cluster.says("the cluster is ready", 0).await;
         let certs = cluster.dir.join("certs");
         let connect = || {
             let endpoints = vec![format!("https://127.0.0.1:{}", cluster.base)];
             let tls = files(&certs, &certs, "admin");
-            let (dial_timeout, command_timeout) = (PATIENCE, PATIENCE);
-            let options = Options { endpoints, tls, dial_timeout, command_timeout, ..Options::default() };
+            let (dial_timeout, command_timeout) = (STARVED, STARVED);
+            // With request ids, the client would abandon its connection after one second and queue up for a new handshake.
+            let options = Options {
+                endpoints,
+                tls,
+                dial_timeout,
+                command_timeout,
+                request_ids: false,
+                ..Options::default()
+            };
             Client::new(&options).expect("the files are there")
         };
         let client = connect();

@@ -3,88 +3,132 @@
 //! `LOGRAFT_STOPPED_HOLDERS=200 cargo test --test processes stopped -- --nocapture` is the long run.
 
 use std::io::{BufRead, BufReader};
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use lograft::client::{Client, Options};
 use lograft::proto::v1;
-use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep, timeout};
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, Lines};
+use tokio::process::{Child, ChildStdout};
+use tokio::time::{Instant, timeout};
 
 use crate::support::{Cluster, PATIENCE, program, run};
 
 /// How many locks there are, each with holders of its own.
 const LOCKS: usize = 4;
 
-/// A process that waits for a lock and then writes under it until the lock is lost.
-struct Holder(Child);
+/// Writes again and again, and reports each exit code. A write is late if the file `$2` existed before it.
+const WRITER: &str = r#"trap 'echo ended; exit' TERM
+while :; do
+    if [ -e "$2" ]; then when=late; else when=early; fi
+    "$0" set "$1" "$LOGRAFT_LOCK_REVISION" --if-lease "$LOGRAFT_LOCK_LEASE" >/dev/null
+    echo "$when $?"; sleep 0.03
+done"#;
+
+/// `lograft lock`, which runs [`WRITER`]. Dropping it kills both.
+struct Holder {
+    process: Child,
+    reports: Lines<tokio::io::BufReader<ChildStdout>>,
+    dir: TempDir,
+}
 
 impl Holder {
-    fn start(endpoints: &str, name: &str) -> Self {
-        let write = r#"while :; do
-            "$0" set "$1" "$LOGRAFT_LOCK_REVISION" --if-lease "$LOGRAFT_LOCK_LEASE"; sleep 0.03
-        done"#;
-        let program = program();
-        let mut command = Command::new(program);
-        command.args(["lock", name, "--ttl", "700ms", "--", "sh", "-c", write, program, &value_of(name)]);
-        command.env("LOGRAFT_ENDPOINTS", endpoints).process_group(0);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        Self(command.spawn().expect("it starts"))
+    /// Starts holders until one has written under the lock. On a slow machine a lease may end before that, so each
+    /// failure doubles `ttl`.
+    async fn start(endpoint: &str, name: &str, ttl: &mut Duration) -> Self {
+        loop {
+            let dir = tempfile::tempdir().expect("a directory");
+            let [lease, wait] = [*ttl, 4 * *ttl].map(|duration| format!("{}ms", duration.as_millis()));
+            let mut command = tokio::process::Command::new(program());
+            command.args(["lock", name, "--ttl", &lease, "--command-timeout", &wait, "--"]);
+            command.args(["sh", "-c", WRITER, program(), &value_of(name)]).arg(dir.path().join("late"));
+            command.env("LOGRAFT_ENDPOINTS", endpoint).process_group(0).kill_on_drop(true);
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+            let mut process = command.spawn().expect("it starts");
+            let reports = tokio::io::BufReader::new(process.stdout.take().expect("a pipe")).lines();
+            let mut holder = Self { process, reports, dir };
+            if holder.report("early 0").await.is_some() {
+                return holder;
+            }
+            lengthen(ttl);
+        }
     }
 
-    /// Sends a signal to the holder and the command that it runs.
+    /// The next report that begins like this; `None`: the writer has ended.
+    async fn report(&mut self, prefix: &str) -> Option<String> {
+        let next = async {
+            loop {
+                let line = self.reports.next_line().await.expect("text").filter(|line| line != "ended")?;
+                if line.starts_with(prefix) {
+                    return Some(line);
+                }
+            }
+        };
+        timeout(PATIENCE, next).await.expect("the writer reports or ends")
+    }
+
+    /// Signals only `lograft lock`: while that is stopped, nothing tells the writer to end.
     fn signal(&self, signal: Signal) {
-        kill_process_group(Pid::from_child(&self.0), signal).expect("it runs");
+        let pid = self.process.id().and_then(|id| Pid::from_raw(id.cast_signed())).expect("it is not reaped");
+        kill_process(pid, signal).expect("it is not reaped");
     }
 }
 
-impl Drop for Holder {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
-        let _ = self.0.wait();
-    }
+fn lengthen(ttl: &mut Duration) {
+    *ttl *= 2;
+    assert!(*ttl < PATIENCE, "no holder keeps its lock");
 }
 
 fn value_of(name: &str) -> String {
     format!("{name}-value")
 }
 
-/// Stops one holder after another, and lets it go on once the next one has written. Returns how many changes were seen.
-async fn stop_holders(endpoints: String, name: String, count: usize) -> usize {
-    let client = Client::new(&Options { endpoints: vec![endpoints.clone()], ..Options::default() });
-    let client = client.expect("an address");
-    let mut watch =
-        client.watch(v1::WatchRequest { key: value_of(&name), initial: true, ..Default::default() });
-    let (mut newest, mut changes) = (0, 0);
-    // Waits for a write by a holder after `known`.
-    let mut next_holder = async |known: u64| {
-        let hear = async {
-            while newest <= known {
-                for event in watch.next().await.expect("a node serves").events {
-                    let revision: u64 = event.kv.expect("a key").value.parse().expect("a revision");
-                    assert!(revision >= newest, "a holder wrote after the next one: its lock was gone");
-                    (newest, changes) = (revision, changes + 1);
-                }
-            }
-        };
-        timeout(PATIENCE, hear).await.expect("somebody gets the lock");
-        newest
-    };
-    let mut holder = Holder::start(&endpoints, &name);
-    let mut known = next_holder(0).await;
-    for _ in 0..count {
+/// Stops one holder after another, until the next one has written and the stopped one has tried to write after that.
+/// Returns how many changes were seen.
+async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
+    let (mut ttl, mut stopped) = (Duration::from_millis(700), 0);
+    let mut holder = Holder::start(&endpoint, &name, &mut ttl).await;
+    while stopped < count {
         holder.signal(Signal::STOP);
-        let next = Holder::start(&endpoints, &name);
-        known = next_holder(known).await;
+        let next = Holder::start(&endpoint, &name, &mut ttl).await;
+        std::fs::write(holder.dir.path().join("late"), "").expect("a file");
+        match holder.report("late").await {
+            Some(report) => {
+                assert_ne!(report, "late 0", "a holder wrote after the next one: its lock was gone");
+                stopped += 1;
+            }
+            // It had lost the lock before it was stopped.
+            None => lengthen(&mut ttl),
+        }
         holder.signal(Signal::CONT);
-        // Long enough to write, if anybody let it.
-        sleep(Duration::from_millis(100)).await;
+        timeout(PATIENCE, holder.process.wait()).await.expect("it exits without its lock").expect("a child");
         holder = next;
     }
-    changes
+    drop(holder);
+    timeout(PATIENCE, check_history(endpoint, value_of(&name))).await.expect("the history is read")
+}
+
+/// Checks that no holder wrote after a later one. Returns the number of writes.
+async fn check_history(endpoint: String, key: String) -> usize {
+    let options = Options { endpoints: vec![endpoint], command_timeout: PATIENCE, ..Options::default() };
+    let client = Client::new(&options).expect("an address");
+    let last =
+        client.get(v1::GetRequest { key: key.clone(), ..Default::default() }).await.expect("a node serves");
+    let last = last.kv.expect("a holder has written").mod_revision;
+    let mut watch =
+        client.watch(v1::WatchRequest { key, from_revision: 1, no_net: true, ..Default::default() });
+    let mut holders: Vec<u64> = Vec::new();
+    loop {
+        let response = watch.next().await.expect("a node serves");
+        let kvs = response.events.into_iter().flat_map(|event| event.kv);
+        holders.extend(kvs.map(|kv| kv.value.parse::<u64>().expect("a revision")));
+        if response.complete_revision >= last {
+            assert!(holders.is_sorted(), "a holder wrote after the next one: {holders:?}");
+            return holders.len();
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

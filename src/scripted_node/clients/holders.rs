@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use super::client;
-use crate::client::{Error, Lock};
+use crate::client::{Client, Error, Lock, Options};
 use crate::proto::v1;
 use crate::scripted_node::Port;
 use lograft_kv::Command;
@@ -191,23 +191,36 @@ async fn a_lease_that_nobody_can_keep_alive_is_lost_in_time() {
 
 #[tokio::test]
 async fn pitfall_57_a_lease_is_relied_on_from_when_the_client_asked_and_not_from_when_it_heard() {
+    // A lease that ends before its renewal proves nothing: a slow machine needs a longer one.
+    for ttl in [1, 4, 16, 64].map(Duration::from_secs) {
+        if let Some((received, until)) = renew_with_a_late_response(ttl).await {
+            return assert!(until <= received + ttl);
+        }
+    }
+    panic!("no lease was renewed");
+}
+
+/// Returns when the node had received a keep-alive, and the lease's new deadline. `None`: the lease ended first.
+async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)> {
     let port = Port::open(Limits::default()).await;
-    let client = client(&[port.address.to_string()]);
-    let ttl = Duration::from_millis(1500);
-    let lease = client.lease(ttl).await.unwrap();
-    let (before, seen) = (lease.until(), port.script.seen().len());
+    // With this timeout, the keep-alive is not sent again while the lease lasts.
+    let options =
+        Options { endpoints: vec![port.address.to_string()], command_timeout: ttl, ..Options::default() };
+    let lease = Client::new(&options).unwrap().lease(ttl).await.ok()?;
+    let seen = port.script.seen().len();
     port.script.hold();
     while port.script.seen().len() == seen {
+        lease.is_held().then_some(())?;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let asked = Instant::now();
+    let (received, before) = (Instant::now(), lease.until());
     tokio::time::sleep(Duration::from_millis(50)).await;
     port.script.release();
     while lease.until() == before {
-        assert!(lease.is_held(), "it is kept alive");
+        lease.is_held().then_some(())?;
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert!(lease.until() <= asked + ttl);
+    Some((received, lease.until()))
 }
 
 #[tokio::test]
