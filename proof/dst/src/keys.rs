@@ -5,10 +5,10 @@
 //! `model` plays it again, and each response must be the model's at the revision that it names. No response may name an older
 //! revision than was known before its request. Together, that is linearizability.
 
-pub(crate) mod doors;
 mod execution;
 pub(crate) mod model;
 pub(crate) mod requests;
+pub(crate) mod transport;
 mod watchers;
 
 use std::sync::{Arc, Mutex};
@@ -21,9 +21,9 @@ use lograft_fuzzing::chance::Chance;
 
 use crate::cluster::Cluster;
 use crate::{Map, Verdict, Violation, locked, require, retry, set_request, sleep_ms};
-use doors::{Door, Failure};
 use model::{Answer, Call, History, Known};
 use requests::{Generator, KEYS, Operation};
+use transport::{Failure, Transport};
 
 const WRITERS: u64 = 4;
 const WATCHERS: u64 = 5;
@@ -62,9 +62,9 @@ fn key(number: u64) -> String {
 /// A client that writes and reads.
 struct Writer {
     name: String,
-    doors: Vec<Door>,
+    transports: Vec<Transport>,
     /// HTTP to each node. Its status codes distinguish a refusal from a transient failure.
-    http: Vec<Door>,
+    http: Vec<Transport>,
     seen: Shared,
     verdict: Verdict,
     requests: Generator,
@@ -104,10 +104,14 @@ impl Writer {
     }
 
     async fn send(&mut self, operation: &Operation, id: &str, needs_http: bool) -> Result<Answer, Failure> {
-        let doors = if needs_http { &self.http } else { &self.doors };
-        let door = &doors[self.requests.chance.index(doors.len())];
-        let answer = door.send(operation, id).await;
-        tracing::debug!("{} over {door}: {:.2000} {id}: {answer:?}", self.name, format!("{operation:?}"));
+        let transports = if needs_http { &self.http } else { &self.transports };
+        let transport = &transports[self.requests.chance.index(transports.len())];
+        let answer = transport.send(operation, id).await;
+        tracing::debug!(
+            "{} over {transport}: {:.2000} {id}: {answer:?}",
+            self.name,
+            format!("{operation:?}")
+        );
         assert_ne!(answer, Err(Failure::Denied), "auth is disabled");
         answer
     }
@@ -171,17 +175,23 @@ impl Writer {
 }
 
 /// Deletes the first of these keys with a `limit`, twice under one id. The repetition must delete nothing.
-async fn delete_a_page(doors: [Door; 2], client: Client, keys: Map, limit: u32) -> Result<(), Violation> {
+async fn delete_a_page(
+    transports: [Transport; 2],
+    client: Client,
+    keys: Map,
+    limit: u32,
+) -> Result<(), Violation> {
     let delete =
         v1::DeleteRangeRequest { prefix: "once/".to_owned(), prev_kv: true, limit, ..Default::default() };
     let operation = Op::DeleteRange(delete).into();
-    let Ok(Answer::Done(_, OpResult::DeleteRange(page))) = doors[0].send(&operation, "page").await else {
+    let Ok(Answer::Done(_, OpResult::DeleteRange(page))) = transports[0].send(&operation, "page").await
+    else {
         return Ok(());
     };
     let keys: Vec<_> = keys.into_values().collect();
     let (first, rest) = keys.split_at(keys.len().min(limit as usize));
     require!(page.prev_kvs == first && page.more != rest.is_empty(), "{page:?} should have {first:?}");
-    drop(doors[1].send(&operation, "page").await);
+    drop(transports[1].send(&operation, "page").await);
     let left = crate::read_all(client, "once/").await;
     require!(
         left.values().eq(rest),
@@ -197,8 +207,8 @@ fn stop_a_leader_in_doubt(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.until("somebody leads", Cluster::leader)?;
     let [follower, others @ ..] = [1, 2, 3, 4].map(|place| (leader + place) % 5);
     others.iter().for_each(|node| cluster.kill(*node, true));
-    let door = Door::Http(cluster.endpoint(follower), None);
-    let write = cluster.spawn(async move { door.send(&Operation::set("doubt"), "").await });
+    let transport = Transport::Http(cluster.endpoint(follower), None);
+    let write = cluster.spawn(async move { transport.send(&Operation::set("doubt"), "").await });
     cluster.run_for(Duration::from_millis(100))?;
     cluster.stop(leader);
     let failure = cluster.join("the follower answers", vec![write])?.remove(0).err();
@@ -229,22 +239,22 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         let round_trip = cluster.profile().nodes.round_trip();
         let command_timeout = Duration::from_millis(chance.pick(&[300, 1_500, 5_000])).max(6 * round_trip);
         let library = |nodes: &[usize], request_ids| {
-            Door::Library(
+            Transport::Library(
                 Client::new(&Options { request_ids, command_timeout, ..cluster.options(nodes) })
                     .expect("the endpoints are valid"),
             )
         };
-        let http = || cluster.endpoints().into_iter().map(|endpoint| Door::Http(endpoint, None));
+        let http = || cluster.endpoints().into_iter().map(|endpoint| Transport::Http(endpoint, None));
         // Some go on at once when a node fails, while others stay with that node.
-        let doors = match number {
+        let transports = match number {
             0 | 1 => vec![library(&nodes, true), library(&nodes, true), library(&nodes, false)],
             2 => nodes.iter().map(|node| library(&[*node], true)).collect(),
             3 => http().chain([library(&nodes, true)]).collect(),
-            _ => http().take(1).chain([Door::Library(cluster.client(&nodes))]).collect(),
+            _ => http().take(1).chain([Transport::Library(cluster.client(&nodes))]).collect(),
         };
         let writer = Writer {
             name: format!("w{number}"),
-            doors,
+            transports,
             http: http().collect(),
             seen: Arc::clone(&seen),
             verdict: cluster.verdict.clone(),
@@ -270,9 +280,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     locked(&seen).has_ended = true;
     cluster.join("all writes are answered", writers)?;
     // A change that most watchers have to be told. The others hear of their progress.
-    let (door, operation) = (Door::Library(cluster.client(&nodes)), Operation::set(&key(watchers::WATCHED)));
+    let (transport, operation) =
+        (Transport::Library(cluster.client(&nodes)), Operation::set(&key(watchers::WATCHED)));
     let last = cluster.wait("the last write", async move {
-        let answer = retry(|| door.send(&operation, "last")).await;
+        let answer = retry(|| transport.send(&operation, "last")).await;
         Call { operation, known: Known::default(), answer }
     })?;
     let Answer::Done(revision, _) = last.answer else {
@@ -304,9 +315,10 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         "the keys that were written once differ from what their writers were told"
     );
     watched.iter().try_for_each(|watched| watched.judge(&history))?;
-    let mut doors = [Door::Library(cluster.client(&nodes)), Door::Http(cluster.endpoint(nodes[0]), None)];
-    chance.shuffle(&mut doors);
-    let page = delete_a_page(doors, cluster.client(&nodes), found, chance.pick(&[1, 10]));
+    let mut transports =
+        [Transport::Library(cluster.client(&nodes)), Transport::Http(cluster.endpoint(nodes[0]), None)];
+    chance.shuffle(&mut transports);
+    let page = delete_a_page(transports, cluster.client(&nodes), found, chance.pick(&[1, 10]));
     cluster.wait("a page of keys is deleted", page)??;
     match chance.below(4) {
         _ if nodes.len() == 5 => stop_a_leader_in_doubt(cluster)?,

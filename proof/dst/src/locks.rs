@@ -15,9 +15,9 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::interpose::Clock;
-use crate::keys::doors::Door;
 use crate::keys::model::Answer;
 use crate::keys::requests::Generator;
+use crate::keys::transport::Transport;
 use crate::{Verdict, Violation, get_request, locked, require, retry, set_request, sleep_ms};
 
 const CONTENDERS: usize = 4;
@@ -124,14 +124,14 @@ impl Contender {
     async fn write(&mut self, lease: u64) -> Option<Answer> {
         let operation = Generator::new(self.chance.seed(), GUARDED, lease).write().with_fence(Some(lease));
         let endpoint = self.endpoints[self.chance.index(self.endpoints.len())].clone();
-        let mut doors = [Door::Library(self.client.clone()), Door::Http(endpoint, None)];
-        self.chance.shuffle(&mut doors);
+        let mut transports = [Transport::Library(self.client.clone()), Transport::Http(endpoint, None)];
+        self.chance.shuffle(&mut transports);
         let id = format!("{:x}", self.chance.seed());
-        let answer = doors[0].send(&operation, &id).await.ok()?;
-        tracing::debug!("over {}: {operation:?}: {answer:?}", doors[0]);
+        let answer = transports[0].send(&operation, &id).await.ok()?;
+        tracing::debug!("over {}: {operation:?}: {answer:?}", transports[0]);
         // The first answer stands, even if the lease has ended since.
         if self.chance.percent(25)
-            && let Ok(again) = doors[1].send(&operation, &id).await
+            && let Ok(again) = transports[1].send(&operation, &id).await
             && again != answer
         {
             locked(&self.held).verdict.violate(format!("{operation:?} got {answer:?}, and then {again:?}"));

@@ -18,9 +18,9 @@ use tokio::time::timeout;
 
 use crate::cluster::Cluster;
 use crate::faults::Fault;
-use crate::keys::doors::send_http;
 use crate::keys::model::Answer;
 use crate::keys::requests::Generator;
+use crate::keys::transport::send_http;
 use crate::{
     Verdict, Violation, get_request, locked, read_all, require, retry, revision_of, set_request, sleep_ms,
 };
@@ -162,7 +162,7 @@ async fn use_rights(caller: Caller, seen: Shared, mut chance: Chance) {
         // An empty range needs no permission, and a transaction without comparisons may have nothing else.
         if !matches!(&operation.op, v1::op::Op::Txn(txn) if txn.compare.is_empty())
             && !requests.misses_all_keys(&operation.op)
-            && let Ok(Answer::Done(revision, _)) = caller.door(&mut chance).send(&operation, "").await
+            && let Ok(Answer::Done(revision, _)) = caller.transport(&mut chance).send(&operation, "").await
         {
             locked(&seen).served.push((revision, format!("{operation:?}")));
         }

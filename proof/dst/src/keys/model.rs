@@ -12,7 +12,6 @@ use crate::{Map, Violation, require};
 
 /// What a response says.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::large_enum_variant, reason = "most answers are the large variant")]
 pub(crate) enum Answer {
     /// The revision in the header, and the rest of the response.
     Done(u64, OpResult),

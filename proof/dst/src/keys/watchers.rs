@@ -13,9 +13,9 @@ use lograft_kv::Position;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::doors::watch_line;
 use super::model::History;
 use super::requests::Generator;
+use super::transport::watch_line;
 use super::{LEASE, Shared, WATCHERS};
 use crate::cluster::{Cluster, DELETIONS_AGE_MS};
 use crate::http::{self, key_value};

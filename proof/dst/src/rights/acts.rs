@@ -6,7 +6,7 @@ use lograft::client::{Client, v1};
 use lograft_fuzzing::chance::Chance;
 
 use super::OWN;
-use crate::keys::doors::Door;
+use crate::keys::transport::Transport;
 use crate::{get_request, http, revision_of, set_request};
 
 /// A lease that belongs to the operator.
@@ -106,10 +106,10 @@ pub(super) struct Caller {
 
 impl Caller {
     /// gRPC or HTTP.
-    pub(super) fn door(&self, chance: &mut Chance) -> Door {
+    pub(super) fn transport(&self, chance: &mut Chance) -> Transport {
         match chance.percent(50) {
-            true => Door::Library(self.client.clone()),
-            false => Door::Http(self.endpoint.clone(), self.token.clone()),
+            true => Transport::Library(self.client.clone()),
+            false => Transport::Http(self.endpoint.clone(), self.token.clone()),
         }
     }
 

@@ -8,9 +8,9 @@ use serde_json::Value;
 
 use super::OWN_PREFIX;
 use super::acts::{Caller, OPERATORS_LEASE};
-use crate::keys::doors::watch_line;
 use crate::keys::model::Answer;
 use crate::keys::requests::{Generator, Operation};
+use crate::keys::transport::watch_line;
 use crate::{Violation, require, revision_of};
 
 /// Prefixes that the user may not read. `app` also covers keys that they may read.
@@ -35,15 +35,15 @@ pub(super) async fn attempt(
         require!(served < Some(guarded_from), "{name} was served {watch:?} at revision {served:?}");
         return Ok(());
     }
-    let (operation, door) = (operation(chance), caller.door(chance));
+    let (operation, transport) = (operation(chance), caller.transport(chance));
     let id = if operation.is_write() && chance.percent(50) {
         format!("{:x}", chance.seed())
     } else {
         String::new()
     };
-    match door.send(&operation, &id).await {
+    match transport.send(&operation, &id).await {
         Ok(Answer::Done(revision, _)) if revision < guarded_from && operation.may_be_stale() => Ok(()),
-        Ok(answer) => Err(Violation(format!("{name} was served {operation:?} over {door}: {answer:?}"))),
+        Ok(answer) => Err(Violation(format!("{name} was served {operation:?} over {transport}: {answer:?}"))),
         Err(_) => Ok(()),
     }
 }

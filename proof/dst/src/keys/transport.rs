@@ -13,14 +13,14 @@ use super::requests::{Operation, branch};
 use crate::http::{self, key_value, key_values};
 use crate::revision_of;
 
-/// A way to the cluster.
-pub(crate) enum Door {
+/// How requests reach the cluster.
+pub(crate) enum Transport {
     Library(Client),
     /// To this endpoint, with this token.
     Http(String, Option<String>),
 }
 
-/// What a client is told about a write that was not answered.
+/// Why a request has no [`Answer`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The client library reports [`Answer::NoLease`] and [`Answer::NoKey`] like this, too.
@@ -30,7 +30,7 @@ pub(crate) enum Failure {
     Denied,
 }
 
-impl fmt::Display for Door {
+impl fmt::Display for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Library(_) => f.write_str("gRPC"),
@@ -39,7 +39,7 @@ impl fmt::Display for Door {
     }
 }
 
-impl Door {
+impl Transport {
     /// Sends an operation. `id` may be empty.
     pub(crate) async fn send(&self, operation: &Operation, id: &str) -> Result<Answer, Failure> {
         match self {
