@@ -27,7 +27,7 @@ pub(crate) struct BareClient {
 impl BareClient {
     async fn call<A: Message + Default>(&self, method: &Uri, message: impl Message) -> Result<A, Error> {
         let called = self.exchange(method, message).await;
-        called.map_err(|error| Error::UnknownOutcome(format!("{error:#}")))
+        called.map_err(|error| Error::UnknownOutcome(format!("{error:#}").into()))
     }
 
     async fn exchange<A: Message + Default>(&self, method: &Uri, message: impl Message) -> anyhow::Result<A> {

@@ -68,7 +68,7 @@ impl Etcd {
         A: prost::Message + Default + 'static,
     {
         let mut grpc = self.0.clone();
-        let failed = |why: String| Error::UnknownOutcome(why);
+        let failed = |why: String| Error::UnknownOutcome(why.into());
         grpc.ready().await.map_err(|error| failed(error.to_string()))?;
         let codec = tonic_prost::ProstCodec::<Q, A>::default();
         let path = tonic::codegen::http::uri::PathAndQuery::from_static(path);

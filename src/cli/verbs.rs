@@ -80,7 +80,7 @@ pub fn health(args: &StatusArgs) -> Result<(), Failure> {
 pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, lograft_diagnosis::Error>)> {
     let convert = |error| match error {
         Error::BadConnection(why) => lograft_diagnosis::Error::BadConnection(why),
-        Error::Denied(why) => lograft_diagnosis::Error::Denied(why),
+        Error::Denied(why) => lograft_diagnosis::Error::Denied(why.message),
         Error::Invalid(_) | Error::ConditionFailed { .. } | Error::Failed(_) | Error::UnknownOutcome(_) => {
             lograft_diagnosis::Error::Failed(error.to_string())
         }

@@ -96,7 +96,9 @@ async fn ask_txn(client: &Client, key: &str, ask: &Ask) -> Heard {
     };
     let mut answer = match client.txn(txn).await {
         Ok(answer) => answer,
-        Err(Error::UnknownOutcome(why)) if !matches!(ask, Ask::Get { .. }) => return Heard::Unknown { why },
+        Err(Error::UnknownOutcome(why)) if !matches!(ask, Ask::Get { .. }) => {
+            return Heard::Unknown { why: why.message };
+        }
         Err(Error::Invalid(why)) => panic!("the test sent an invalid request: {why}"),
         Err(error) => return Heard::Refused { why: error.to_string() },
     };
@@ -141,8 +143,9 @@ async fn ask_grpc(client: &Client, key: &str, ask: &Ask) -> Heard {
     };
     answered.unwrap_or_else(|error| match error {
         Error::ConditionFailed { found, .. } => Heard::Mismatch { found },
-        Error::BadConnection(why) | Error::Failed(why) | Error::Denied(why) => Heard::Refused { why },
-        Error::UnknownOutcome(why) => Heard::Unknown { why },
+        Error::BadConnection(why) => Heard::Refused { why },
+        Error::Failed(why) | Error::Denied(why) => Heard::Refused { why: why.message },
+        Error::UnknownOutcome(why) => Heard::Unknown { why: why.message },
         Error::Invalid(why) => panic!("the test sent an invalid request: {why}"),
     })
 }

@@ -185,10 +185,10 @@ mod tests {
     #[test]
     fn a_write_with_an_unknown_outcome_may_be_there_and_one_that_was_not_applied_may_not() {
         let ledger = Ledger::new(1);
-        ledger.note(0, 1, &Err(Error::UnknownOutcome("lost".to_owned())));
+        ledger.note(0, 1, &Err(Error::UnknownOutcome("lost".into())));
         assert!(!ledger.is_checked(0), "what the key held before is not known");
         ledger.note(0, 2, &Ok(7));
-        ledger.note(0, 3, &Err(Error::Failed("no leader".to_owned())));
+        ledger.note(0, 3, &Err(Error::Failed("no leader".into())));
         assert_eq!(judge(&ledger, found(2, 7)), Ok(()));
         assert_eq!(judge(&ledger, found(1, 9)), Ok(()), "it was applied later");
         assert!(judge(&ledger, found(3, 8)).is_err(), "it was said not to be applied");
@@ -203,7 +203,7 @@ mod tests {
         for _ in 0..10 {
             checked.count("b", Ok(Err("is wrong".to_owned())));
         }
-        checked.count("c", Err(Error::Failed("slow".to_owned())));
+        checked.count("c", Err(Error::Failed("slow".into())));
         assert_eq!((checked.keys, checked.wrong, checked.unread), (11, 10, 1));
         assert_eq!(checked.findings, ["b is wrong"; MOST_FINDINGS]);
         assert!(!checked.is_right());

@@ -126,10 +126,10 @@ mod tests {
     #[test]
     fn errors_count_by_their_outcome() {
         let mut tally = Tally::default();
-        tally.fail_write(&Error::Failed("no leader".to_owned()));
+        tally.fail_write(&Error::Failed("no leader".into()));
         tally.fail_write(&Error::BadConnection("refused".to_owned()));
-        tally.fail_write(&Error::UnknownOutcome("lost".to_owned()));
-        tally.fail_read(&Error::Failed("slow".to_owned()));
+        tally.fail_write(&Error::UnknownOutcome("lost".into()));
+        tally.fail_read(&Error::Failed("slow".into()));
         assert_eq!((tally.not_applied, tally.unknown, tally.other), (2, 1, 1));
         assert_eq!((tally.succeeded(), tally.failed()), (0, 4));
         assert_eq!(tally.first_error.as_deref(), Some("no leader"));

@@ -32,9 +32,9 @@ impl Target for InMemory {
             Fault::Lost => return Ok(mod_revision),
             Fault::Unknown => {
                 map.insert(key, KeyContent { value, mod_revision });
-                return Err(Error::UnknownOutcome("the response was lost".to_owned()));
+                return Err(Error::UnknownOutcome("the response was lost".into()));
             }
-            Fault::NotApplied => return Err(Error::Failed("no leader".to_owned())),
+            Fault::NotApplied => return Err(Error::Failed("no leader".into())),
         }
         map.insert(key, KeyContent { value, mod_revision });
         Ok(mod_revision)

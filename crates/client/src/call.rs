@@ -98,7 +98,7 @@ pub(super) async fn next_message<A: Message + Default>(
 /// # Errors
 /// [`Error::Failed`]: the node speaks another version of the protocol.
 pub(super) fn decode<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
-    A::decode(answer).map_err(|error| Error::Failed(unreadable(&error)))
+    A::decode(answer).map_err(|error| Error::Failed(unreadable(&error).into()))
 }
 
 /// The header of an encoded response. It is the first field of every response.

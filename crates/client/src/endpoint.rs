@@ -55,7 +55,7 @@ impl Endpoint {
         files: &TlsFiles,
         resolver: &Resolver,
     ) -> Result<Self, Error> {
-        let invalid = |why: String| Error::Invalid(format!("endpoint {why}"));
+        let invalid = |why: String| Error::Invalid(format!("endpoint {why}").into());
         let url = HttpUrl::parse_endpoint(address).map_err(invalid)?;
         let named = |why: String| invalid(format!("{address:?}: {why}"));
         let tls = if url.is_tls() {
@@ -107,7 +107,7 @@ impl Endpoint {
             "{}: others could read the token on its way: use https://, or no token; if something else encrypts the connection, \
              say so (--insecure-token)",
             self.address
-        )))
+        ).into()))
     }
 
     /// The connection in use, or a new one. Returns the reason for a failure.

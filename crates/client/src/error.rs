@@ -4,7 +4,9 @@ use std::error::Error as _;
 use std::fmt;
 use std::time::Duration;
 
+use lograft_types::Reason;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
+use tonic_types::StatusExt;
 
 use super::{FOUND_MOD_REVISION, OUTCOME};
 use lograft_net::wording::{self, in_words};
@@ -17,7 +19,7 @@ pub enum Error {
     BadConnection(String),
     /// The request or an endpoint is invalid; nothing was applied.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(Cause),
     /// The write's condition did not hold; nothing was applied.
     #[error("{message}")]
     ConditionFailed {
@@ -28,13 +30,54 @@ pub enum Error {
     },
     /// The request names no user, or the user lacks the right; nothing was applied.
     #[error("{0}")]
-    Denied(String),
+    Denied(Cause),
     /// Certainly not done: a write was not applied and never will be; a read has no response.
     #[error("{0}")]
-    Failed(String),
+    Failed(Cause),
     /// The write may or may not have been applied, or may still be.
     #[error("{0}")]
-    UnknownOutcome(String),
+    UnknownOutcome(Cause),
+}
+
+/// The message of an error, and its reason if a node gave one. It dereferences to the message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cause {
+    /// `None` if the error arose on this side of the connection, or its reason is newer than this library.
+    pub reason: Option<Reason>,
+    /// For people. It may change between versions.
+    pub message: String,
+}
+
+impl From<String> for Cause {
+    fn from(message: String) -> Self {
+        Self { reason: None, message }
+    }
+}
+
+impl From<&str> for Cause {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
+    }
+}
+
+impl From<&Status> for Cause {
+    fn from(status: &Status) -> Self {
+        Self { reason: reason(status), message: wording::of_status(status) }
+    }
+}
+
+impl std::ops::Deref for Cause {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.message
+    }
+}
+
+impl fmt::Display for Cause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
 }
 
 /// Why a call to one endpoint failed.
@@ -81,6 +124,10 @@ impl Failure {
         matches!(self, Self::Status(status) if status.code() == Code::FailedPrecondition)
     }
 
+    fn reason(&self) -> Option<Reason> {
+        if let Self::Status(status) = self { reason(status) } else { None }
+    }
+
     /// Whether it arose on this side of the connection, so that the endpoint has to be named.
     fn is_local(&self) -> bool {
         match self {
@@ -110,27 +157,40 @@ impl Error {
             Failure::Status(_) | Failure::NotConnected(_) | Failure::Silent(_) => None,
         });
         if let Some(status) = invalid {
-            return Self::Invalid(wording::of_status(status));
+            return Self::Invalid(status.into());
         }
         let denied = failures.iter().find_map(|(_, failure)| match failure {
             Failure::Status(status) if is_denial(status) => Some(status),
             Failure::Status(_) | Failure::NotConnected(_) | Failure::Silent(_) => None,
         });
         if let Some(status) = denied {
-            return Self::Denied(wording::of_status(status));
+            return Self::Denied(status.into());
         }
         let words = words(failures);
+        let reason = failures.iter().rev().find_map(|(_, failure)| failure.reason());
         let none_sent = failures.iter().all(|(_, failure)| matches!(failure, Failure::NotConnected(_)));
-        if none_sent { Self::BadConnection(words) } else { Self::Failed(words) }
+        if none_sent { Self::BadConnection(words) } else { Self::Failed(Cause { reason, message: words }) }
     }
 
     /// The error of a watch that has begun; `None`: it can go on at another node.
     pub(super) fn of_watch(status: &Status) -> Option<Self> {
         match status.code() {
             // The changes that must not be left out are gone: no node will ever have them again.
-            Code::InvalidArgument | Code::OutOfRange => Some(Self::Invalid(wording::of_status(status))),
-            _ if is_denial(status) => Some(Self::Denied(wording::of_status(status))),
+            Code::InvalidArgument | Code::OutOfRange => Some(Self::Invalid(status.into())),
+            _ if is_denial(status) => Some(Self::Denied(status.into())),
             _ => None,
+        }
+    }
+
+    /// The stable reason that a node gave. Match on this, never on the message.
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Self::BadConnection(_) => None,
+            Self::ConditionFailed { .. } => Some(Reason::ConditionFailed),
+            Self::Invalid(cause)
+            | Self::Denied(cause)
+            | Self::Failed(cause)
+            | Self::UnknownOutcome(cause) => cause.reason,
         }
     }
 
@@ -156,24 +216,29 @@ impl Error {
         let refused =
             matches!(status.code(), Code::Unimplemented | Code::InvalidArgument) && !is_local(status);
         match status.code() {
-            Code::InvalidArgument if certain || refused => Self::Invalid(status.message().to_owned()),
-            Code::FailedPrecondition if certain && let Some(found) = found(status) => {
+            Code::InvalidArgument if certain || refused => Self::Invalid(status.into()),
+            _ if reason(status) == Some(Reason::ConditionFailed)
+                && let Some(found) = found(status) =>
+            {
                 Self::ConditionFailed { found, message: status.message().to_owned() }
             }
-            _ if is_denial(status) => Self::Denied(status.message().to_owned()),
-            _ if certain || refused => Self::Failed(wording::of_status(status)),
-            _ if status.message().starts_with("outcome unknown") => {
-                Self::UnknownOutcome(status.message().to_owned())
-            }
+            _ if is_denial(status) => Self::Denied(status.into()),
+            _ if certain || refused => Self::Failed(status.into()),
+            _ if status.metadata().contains_key(OUTCOME) => Self::UnknownOutcome(status.into()),
             _ => Self::unknown(address, failure),
         }
     }
 
     fn unknown(address: &str, failure: &Failure) -> Self {
-        Self::UnknownOutcome(format!(
-            "outcome unknown: {address}: {failure}: the write may or may not have been applied"
-        ))
+        let message =
+            format!("outcome unknown: {address}: {failure}: the write may or may not have been applied");
+        Self::UnknownOutcome(Cause { reason: failure.reason(), message })
     }
+}
+
+fn reason(status: &Status) -> Option<Reason> {
+    let info = status.get_details_error_info().filter(|info| info.domain == Reason::DOMAIN)?;
+    Reason::from_name(&info.reason)
 }
 
 /// Whether a server refused a request because of its user, before it did anything.

@@ -141,7 +141,7 @@ impl Client {
             // It took several attempts, of which any may have been applied.
             sent = Instant::now();
             if keeper.keep_alive(id).await?.ttl_ms == 0 {
-                return Err(Error::Failed("the lease had ended before anybody heard of it".to_owned()));
+                return Err(Error::Failed("the lease had ended before anybody heard of it".into()));
             }
         }
         Ok(self.keep(keeper, id, sent + ttl))

@@ -60,14 +60,14 @@ use tonic::{Request, Streaming};
 
 use call::{Call, decode, next_message};
 use endpoint::Endpoint;
-pub use error::Error;
 use error::Failure;
+pub use error::{Cause, Error};
 pub use lease::Lease;
 pub use lock::Lock;
 pub use lograft_net::tls::TlsFiles;
 pub use lograft_net::{HttpUrl, tls};
 pub use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME, v1};
-pub use lograft_types::token;
+pub use lograft_types::{Reason, token};
 pub use watch::Watch;
 
 /// An endpoint that takes longer than this is slow: a healthy one responds in a tenth of it, and an election takes
@@ -151,7 +151,7 @@ impl Client {
     /// [`Error::Invalid`] if there is no endpoint or one is not a valid address.
     pub fn new(options: &Options) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
-            return Err(Error::Invalid("no endpoint was given".to_owned()));
+            return Err(Error::Invalid("no endpoint was given".into()));
         }
         let resolver = lograft_net::Resolver::default();
         let parse =
@@ -161,15 +161,14 @@ impl Client {
         if options.tls.are_given() && !endpoints.iter().any(Endpoint::is_tls) {
             let why = "there are files for TLS (flags, or LOGRAFT_CACERT, LOGRAFT_CERT and LOGRAFT_KEY), but no endpoint with \
                        https://: write https://HOST:PORT, or leave the files out";
-            return Err(Error::Invalid(why.to_owned()));
+            return Err(Error::Invalid(why.into()));
         }
         if options.token.is_some() && !options.insecure_token {
             endpoints.iter().try_for_each(Endpoint::takes_token)?;
         }
         let authorization = options.token.as_ref().map(|token| {
             let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
-            let mut value =
-                value.map_err(|_| Error::Invalid("the token is not text in one line".to_owned()))?;
+            let mut value = value.map_err(|_| Error::Invalid("the token is not text in one line".into()))?;
             value.set_sensitive(true);
             Ok(value)
         });
@@ -559,10 +558,10 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
         match timeout(CHUNK_WITHIN, next_message(&mut self.stream)).await {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(status)) => Err(Error::Failed(wording::of_status(&status))),
+            Ok(Err(status)) => Err(Error::Failed(wording::of_status(&status).into())),
             Err(_) => {
                 let seconds = CHUNK_WITHIN.as_secs();
-                Err(Error::Failed(format!("nothing more of the backup arrived within {seconds} s")))
+                Err(Error::Failed(format!("nothing more of the backup arrived within {seconds} s").into()))
             }
         }
     }

@@ -72,7 +72,7 @@ impl Client {
     /// See [`Error`]. Then nothing is left of it, unless no node could be reached any more.
     pub async fn queue(&self, name: &str, value: Bytes, ttl: Duration) -> Result<Lock, Error> {
         if name.is_empty() {
-            return Err(Error::Invalid("a lock needs a name".to_owned()));
+            return Err(Error::Invalid("a lock needs a name".into()));
         }
         let lease = self.lease_for(name, ttl).await?;
         let key = candidate_key(name, lease.id());
@@ -232,7 +232,7 @@ impl Lock {
             return Ok(());
         }
         let why = "the lease was lost before its turn came: was a majority of the cluster down?";
-        Err(Error::Failed(format!("{}: {why}", self.name)))
+        Err(Error::Failed(format!("{}: {why}", self.name).into()))
     }
 
     async fn wait_for_turn(&self) -> Result<(), Error> {
@@ -261,7 +261,7 @@ impl Lock {
             let mut line = line.iter();
             if !line.next().is_some_and(is_own) || *is_deleted.borrow() {
                 let why = "its place in line is gone: its lease was revoked, or its key deleted or set by somebody else";
-                return Err(Error::Failed(format!("{}: {why}", self.name)));
+                return Err(Error::Failed(format!("{}: {why}", self.name).into()));
             }
             let Some(before) = line.next() else { return Ok(()) };
             let known = header.map_or(0, |header| header.revision);

@@ -89,7 +89,7 @@ impl Watch {
         self.stream = None;
         if self.request.no_net {
             return Err(Error::Invalid(
-                "the changes are gone: another cluster is at these endpoints now".to_owned(),
+                "the changes are gone: another cluster is at these endpoints now".into(),
             ));
         }
         self.cluster = None;

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::call::{Call, cluster_of, decode, header_of};
 use super::error::Failure;
-use super::{Client, Error, Pauses, v1};
+use super::{Cause, Client, Error, Pauses, v1};
 use lograft_net::wording::in_words;
 
 /// How long the first attempt of a write may take if it can be sent again. Each further one may take twice as long.
@@ -110,7 +110,7 @@ writes_once!(ChangeAuthRequest, MemberChangeRequest, GrantRequest, RevokeRequest
 
 /// Reads the response to a write. If that is not possible, nobody knows what the node has done.
 fn written<A: Message + Default>(answer: Bytes) -> Result<A, Error> {
-    decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}")))
+    decode(answer).map_err(|error| Error::UnknownOutcome(format!("outcome unknown: {error}").into()))
 }
 
 impl Client {
@@ -288,7 +288,10 @@ impl<'a> Attempts<'a> {
             // The node tells only how long it had for this attempt.
             Error::Failed(why) if self.refusal.is_some() => {
                 let all = in_words(self.begun.elapsed());
-                return Err(Error::Failed(format!("{why} (the last of several attempts in {all})")));
+                return Err(Error::Failed(Cause {
+                    message: format!("{why} (the last of several attempts in {all})"),
+                    ..why
+                }));
             }
             error => return Err(error),
         }

@@ -69,7 +69,7 @@ async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
             return Ok((file, revision_of(chunk.header)));
         }
     }
-    Err(Error::Failed("it broke off".to_owned()))
+    Err(Error::Failed("it broke off".into()))
 }
 
 /// Checks that nothing fits the new life that a client remembers of the lost one, whose last response had this header.
