@@ -128,7 +128,7 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
     for node in 1..=3 {
         let log = fs::read_to_string(bench.cluster.dir.join(format!("n{node}.log"))).expect("a log");
         assert!(!log.contains(&token) && !log.contains(VALUE), "n{node} has logged a secret");
-        assert!(log.contains("refused for lack of a right"), "n{node} says that it has refused something");
+        assert!(log.contains("request denied"), "n{node} says that it has refused something");
     }
 }
 

@@ -263,7 +263,7 @@ async fn a_client_that_reads_nothing_keeps_no_place_and_a_full_pipe_is_no_backup
         assert!(begun.elapsed() < PATIENCE, "a stalled receiver keeps its place for ever");
         pause().await;
     }
-    assert!(!node.logged("its receiver has taken nothing").is_empty(), "{}", node.log_tail());
+    assert!(!node.logged("backup aborted").is_empty(), "{}", node.log_tail());
     // A reader that goes away leaves half a backup: that is a failure, unlike after `lograft list | head`.
     let mut command = Command::new(program());
     command.args(["backup", "-", "--endpoints", &endpoint]).stdout(Stdio::piped()).stderr(Stdio::piped());
