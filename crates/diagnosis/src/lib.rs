@@ -29,6 +29,7 @@ pub const SLOW_FLUSH: Duration = Duration::from_millis(50);
 /// Sections of docs/OPERATIONS.md that findings name.
 pub const NO_MAJORITY: &str = "No majority answers";
 pub const NO_LEADER: &str = "A member knows no leader";
+pub const COMMIT_STALLED: &str = "The leader commits nothing";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
 pub const LOG_DAMAGED: &str = "A log is damaged";
 pub const DISK_FULL: &str = "A disk is full";

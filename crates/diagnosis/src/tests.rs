@@ -245,6 +245,7 @@ fn every_write_blocker_is_wrong() {
     for reason in [Reason::ShuttingDown, Reason::QuorumDiskFull, Reason::AuditLog, Reason::Unspecified] {
         assert_found(&[at_home(blocked(1, reason))], &["Wrong n1 rejects writes: why"]);
     }
+    assert_found(&[at_home(blocked(1, Reason::CommitStalled))], &["Wrong n1 commits no writes: why", "MTU"]);
 }
 
 #[test]
@@ -376,9 +377,16 @@ fn a_replacement_that_has_not_run_yet_is_named_once() {
 fn the_sections_that_are_named_exist() {
     let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/OPERATIONS.md");
     let page = std::fs::read_to_string(page).unwrap();
-    for section in
-        [NO_MAJORITY, NO_LEADER, TWO_CLUSTERS, LOG_DAMAGED, DISK_FULL, DISK_SLOW, CERTIFICATE_EXPIRED]
-    {
+    for section in [
+        NO_MAJORITY,
+        NO_LEADER,
+        COMMIT_STALLED,
+        TWO_CLUSTERS,
+        LOG_DAMAGED,
+        DISK_FULL,
+        DISK_SLOW,
+        CERTIFICATE_EXPIRED,
+    ] {
         assert!(page.contains(&format!("\n### {section}\n")), "{section}");
     }
 }

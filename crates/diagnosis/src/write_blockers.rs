@@ -1,6 +1,6 @@
 //! Findings for the reasons why a node rejects writes.
 
-use super::{AUDIT_LOG, DISK_FULL, DISK_SLOW, Finding, see};
+use super::{AUDIT_LOG, COMMIT_STALLED, DISK_FULL, DISK_SLOW, Finding, see};
 use crate::v1;
 use crate::v1::write_blocker::Reason;
 
@@ -23,6 +23,12 @@ pub(super) fn findings(name: &str, status: &v1::StatusResponse) -> Vec<Finding> 
                 "the disk of {name} does not finish a flush, so {name} cannot help to commit: check that disk and its file \
                  system; writes resume automatically{}",
                 see(DISK_SLOW)
+            ),
+            Reason::CommitStalled => format!(
+                "{name} commits no writes: {}: check whether the network between the members drops large packets (an MTU \
+                 mismatch), and check its bandwidth and the followers' disks{}",
+                blocker.message,
+                see(COMMIT_STALLED)
             ),
             Reason::AuditLog => {
                 format!("{rejects}: free space for the file that --audit-log names{}", see(AUDIT_LOG))

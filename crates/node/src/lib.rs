@@ -38,6 +38,7 @@
 mod applier;
 mod cache;
 mod cluster_view;
+mod commit_monitor;
 mod config;
 mod credit;
 mod database_file;

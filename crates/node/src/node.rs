@@ -36,6 +36,7 @@ use step::StepPayloads;
 
 use crate::applier::Applier;
 use crate::cache::EntryCache;
+use crate::commit_monitor::CommitMonitor;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
 use crate::deletion_expiry::DeletionExpiry;
@@ -72,6 +73,7 @@ pub struct Node {
     reconfiguration: Reconfiguration,
     peers: Peers,
     detector: FailureDetector,
+    commit_monitor: CommitMonitor,
     fitness: Fitness,
     lease_clock: LeaseClock,
     deletion_expiry: DeletionExpiry,
@@ -106,6 +108,7 @@ impl Node {
             reconfiguration: Reconfiguration::new(config.seed),
             peers: Peers::new(config.identity.node),
             detector: FailureDetector::default(),
+            commit_monitor: CommitMonitor::default(),
             fitness: Fitness::default(),
             lease_clock: LeaseClock::default(),
             deletion_expiry: DeletionExpiry::default(),
@@ -260,6 +263,7 @@ impl Node {
     /// Time passes for the requests that wait, and for all that the node does by itself.
     fn tick(&mut self, effects: &mut Effects) {
         self.forwarding.tick();
+        self.commit_monitor.tick(&self.raft, self.memberships.latest().members.len(), &self.config);
         self.time_out_requests(effects);
         self.release_answered_writes(effects);
         self.promote_learners(effects);

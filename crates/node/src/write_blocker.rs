@@ -30,6 +30,9 @@ pub enum WriteBlocker {
     /// A flush of the log has not finished within an election timeout.
     #[error("the disk does not finish a flush")]
     DiskStuck,
+    /// This leader has uncommitted entries, and its commit index has not advanced for several election timeouts.
+    #[error("a quorum responds to heartbeats, but does not acknowledge new entries")]
+    CommitStalled,
     /// `--audit-log-required` is set, and the last attempt to write to the audit log failed.
     #[error("the audit log cannot be written, and --audit-log-required is given: {error}")]
     AuditLog {
@@ -46,7 +49,8 @@ impl RequestError {
             Self::ShuttingDown => Some(WriteBlocker::ShuttingDown),
             // Or `QuorumDiskFull`: the error does not tell whose disks they are.
             Self::DiskFull { .. } => Some(WriteBlocker::DiskFull),
-            // These depend on the load, the request or the moment. A stuck disk has no error of its own: writes time out.
+            // These depend on the load, the request or the moment. A stuck disk and a stalled commit have no error of their
+            // own: writes time out.
             Self::Overloaded { .. }
             | Self::LeaderOverloaded(_)
             | Self::NotLeader { .. }

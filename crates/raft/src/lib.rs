@@ -323,6 +323,13 @@ impl Raft {
         self.commit
     }
 
+    /// The size of the oldest uncommitted entries, as many as fit into one message.
+    pub fn next_commit_bytes(&self) -> u64 {
+        let Config { max_append_entries, max_append_bytes, .. } = self.config;
+        let entries = self.log.entries(self.commit.next(), max_append_entries, max_append_bytes);
+        entries.iter().map(|entry| u64::from(entry.size_bytes)).sum()
+    }
+
     /// The last entry of the log, durable or not.
     pub fn last(&self) -> EntryId {
         self.log.last()

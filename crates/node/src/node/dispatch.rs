@@ -192,7 +192,12 @@ impl Node {
             self.raft.is_stuck().then_some(WriteBlocker::DiskStuck),
             self.raft.leader().is_none().then_some(WriteBlocker::NoLeader),
         ];
-        blockers.into_iter().flatten().collect()
+        let mut blockers: Vec<_> = blockers.into_iter().flatten().collect();
+        // A stall is a symptom, which is reported only if no cause is known.
+        if blockers.is_empty() && self.commit_monitor.is_stalled(&self.raft) {
+            blockers.push(WriteBlocker::CommitStalled);
+        }
+        blockers
     }
 
     /// Why only commands that free space may be proposed, regardless of the log's credit.

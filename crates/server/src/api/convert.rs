@@ -194,6 +194,7 @@ fn write_blocker(blocker: &WriteBlocker) -> v1::WriteBlocker {
         WriteBlocker::DiskFull => Reason::DiskFull,
         WriteBlocker::QuorumDiskFull { .. } => Reason::QuorumDiskFull,
         WriteBlocker::DiskStuck => Reason::DiskStuck,
+        WriteBlocker::CommitStalled => Reason::CommitStalled,
         WriteBlocker::AuditLog { .. } => Reason::AuditLog,
     };
     v1::WriteBlocker { reason: reason.into(), message: blocker.to_string() }

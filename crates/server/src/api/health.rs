@@ -92,7 +92,7 @@ impl Api {
 /// Whether a leader with this blocker also rejects the writes of its followers' clients.
 const fn rejects_forwarded_writes(reason: Reason) -> bool {
     match reason {
-        Reason::DiskFull | Reason::QuorumDiskFull => true,
+        Reason::DiskFull | Reason::QuorumDiskFull | Reason::CommitStalled => true,
         // The followers can commit without the leader's disk, each node audits only its own clients, and a leader that
         // stops hands over first.
         Reason::DiskStuck

@@ -10,6 +10,7 @@ use lograft_types::ClusterId;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint, Error};
 
+use super::preface;
 use crate::tls::Tls;
 use lograft_config::HttpUrl;
 use lograft_net::{self as net, Duplex, Resolver, Stream};
@@ -24,12 +25,17 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// 10 s: as long as the accepting side allows.
 const TLS_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a peer without TLS may take to respond to the HTTP/2 preface.
+///
+/// 5 s: it takes one round trip, like the TCP handshake.
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How long a link uses a connection over TLS.
 ///
 /// 1 h: as long as clients do.
 const MAX_AGE: Duration = Duration::from_secs(60 * 60);
 
-/// Connects to other nodes. DNS, TCP and TLS each have a timeout, so callers need none. Clones share the last good addresses
+/// Connects to other nodes. DNS, TCP and the handshake each have a timeout, so callers need none. Clones share the last good addresses
 /// of each name.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
@@ -132,11 +138,15 @@ impl Dialer {
             return Err(io::Error::other(why));
         }
         let target = self.resolver.resolve(&authority).await?;
-        target.connect(TCP_TIMEOUT, |stream| self.secure(stream, &member, is_tls).boxed()).await
+        target.connect(TCP_TIMEOUT, |stream| self.handshake(stream, &member, is_tls).boxed()).await
     }
 
-    async fn secure(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
-        let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else { return Ok(stream) };
+    async fn handshake(&self, stream: Stream, member: &str, is_tls: bool) -> io::Result<Box<dyn Duplex>> {
+        let Some(tls) = self.tls.as_ref().filter(|_| is_tls) else {
+            let timed_out =
+                |_| io::Error::other(format!("connected, but no answer within {PREFACE_TIMEOUT:?}"));
+            return timeout(PREFACE_TIMEOUT, preface::exchange(stream)).await.map_err(timed_out)?;
+        };
         match timeout(TLS_TIMEOUT, tls.connect(stream, member, self.cluster)).await {
             Ok(stream) => Ok(Box::new(stream?)),
             Err(_) => Err(io::Error::other(format!("no TLS handshake within {TLS_TIMEOUT:?}"))),
@@ -147,18 +157,68 @@ impl Dialer {
 #[cfg(test)]
 mod tests {
     use lograft_net::wording;
-    use tokio::net::TcpListener;
+    use std::net::SocketAddr;
+    use std::rc::Rc;
+
+    use futures_util::future::BoxFuture;
+    use lograft_types::NodeId;
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
     use lograft_proto::v1;
+
+    use crate::peer::testing::{self, PATIENCE, Says};
+
+    /// The real network, except that every name resolves to these addresses.
+    struct Addresses(Vec<SocketAddr>);
+
+    impl net::Network for Addresses {
+        fn lookup(&self, _authority: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
+            ready(Ok(self.0.clone())).boxed()
+        }
+
+        fn connect(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Stream>> {
+            async move { Ok(Box::new(TcpStream::connect(address).await?) as Stream) }.boxed()
+        }
+
+        fn bind(&self, _address: SocketAddr) -> io::Result<Box<dyn net::Accept>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[tokio::test]
+    async fn addresses_that_accept_and_then_hang_or_close_are_passed_over() {
+        let peer = testing::peer(Says { in_handshake: NodeId::new(2), with_votes: NodeId::new(2) }).await;
+        let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let closes = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let serves = peer.url.strip_prefix("http://").unwrap().parse().unwrap();
+        net::simulate(Rc::new(Addresses(vec![
+            hangs.local_addr().unwrap(),
+            closes.local_addr().unwrap(),
+            serves,
+        ])));
+        tokio::spawn(async move { while closes.accept().await.is_ok() {} });
+        let channel =
+            Dialer::default().connect_once("n2", "http://n2:2380", |endpoint| endpoint).await.unwrap();
+        let mut client = v1::raft_client::RaftClient::new(channel);
+        let voted = timeout(PATIENCE, client.request_vote(v1::RequestVoteRequest::default())).await;
+        assert_eq!(voted.expect("in time").unwrap().into_inner().from, 2);
+    }
 
     #[tokio::test]
     async fn a_link_does_not_go_on_with_the_next_process_at_its_address() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let channel = Dialer::default().connect_once("n2", &url, |endpoint| endpoint).await.unwrap();
-        drop(listener.accept().await.unwrap());
-        let mut client = v1::raft_client::RaftClient::new(channel);
+        let accept = async {
+            let (mut accepted, _) = listener.accept().await.unwrap();
+            accepted.write_all(&[0]).await.unwrap();
+            accepted
+        };
+        let dialer = Dialer::default();
+        let (channel, accepted) = tokio::join!(dialer.connect_once("n2", &url, |endpoint| endpoint), accept);
+        drop(accepted);
+        let mut client = v1::raft_client::RaftClient::new(channel.unwrap());
         // The first calls may not know yet that the connection is gone.
         loop {
             let failed = tokio::select! {

@@ -11,8 +11,9 @@
 //! again, at all of its URLs at the same time. The pause between two attempts at a URL doubles up to a bound.
 //!
 //! A link that works is replaced when the peer's URL changes, and over TLS hourly and when there are new certificates. It
-//! keeps serving until its replacement is connected. Then the peer answers what was forwarded to it, and the streams end
-//! in order.
+//! keeps serving until its replacement is connected. New entries then wait until those in transit are acknowledged, because
+//! the peer would reject any that overtake them. Everything else waits for nothing: the old session's streams are closed,
+//! and their remaining responses are read in the background.
 //!
 //! When this node no longer needs a link to the peer, the actor closes the outbox. The link is then torn down in the
 //! same way, for good.
@@ -22,8 +23,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::stream::{self, FuturesUnordered};
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
 use lograft_node::{DiskWatermark, Envelope, ForwardFailure, ForwardId, Introduction, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
@@ -54,6 +55,12 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 /// How long a peer has to answer a handshake. Pings detect a dead connection sooner.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a replaced session may take to deliver its entries, and then its remaining responses. Pings detect a dead
+/// connection sooner.
+///
+/// 1 min: all entries that the core allows in flight take 34 s at 2 Mbit/s.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Messages that may wait between this task and the connection: few, so that the outbox bounds the backlog.
 const WIRE_QUEUE: usize = 8;
 
@@ -61,7 +68,7 @@ const WIRE_QUEUE: usize = 8;
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// A link to one peer.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Link {
     /// The peer.
     pub peer: Member,
@@ -93,6 +100,13 @@ struct Session {
     heard: DiskWatermark,
 }
 
+/// The response streams of a session.
+struct Responses {
+    heartbeats: Streaming<v1::AppendEntriesResponse>,
+    entries: Streaming<v1::AppendEntriesResponse>,
+    forwards: Streaming<v1::ForwardResponse>,
+}
+
 /// Why a link broke.
 #[derive(Debug, thiserror::Error)]
 enum Broken {
@@ -110,6 +124,8 @@ enum Broken {
     Closed,
     #[error("two processes answer at its address")]
     TwoProcesses,
+    #[error("a replaced connection did not deliver its responses in time")]
+    NotDrained,
     #[error(transparent)]
     ActorGone(#[from] ActorGone),
 }
@@ -138,7 +154,8 @@ impl Link {
                 | Broken::Ended
                 | Broken::OtherNode { .. }
                 | Broken::OtherLife
-                | Broken::TwoProcesses => {}
+                | Broken::TwoProcesses
+                | Broken::NotDrained => {}
             }
             warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
             has_warned = true;
@@ -288,8 +305,21 @@ impl Link {
             }
         };
         let served = self.unless_closed(served).await;
-        self.tear_down(outstanding, served.as_ref().err()).await?;
-        served
+        for forward in self.outbox.link_down() {
+            self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
+        }
+        let next = match served {
+            Ok((next, responses)) => {
+                spawn(self.clone().drain(responses, outstanding));
+                Ok(next)
+            }
+            Err(broken) => {
+                self.fail_forwards(outstanding, &broken).await?;
+                Err(broken)
+            }
+        };
+        self.actor.link_lost(self.peer.id).await?;
+        next
     }
 
     /// Waits until the session at `url` should be replaced, and connects its replacement.
@@ -301,7 +331,13 @@ impl Link {
         self.find(&mut false).await
     }
 
-    async fn serve(&self, session: Session, outstanding: &OpenForwards) -> Result<Session, Broken> {
+    /// Serves a session until its replacement can take over. Closes its request streams, and returns the replacement and the
+    /// responses that remain to be read.
+    async fn serve(
+        &self,
+        session: Session,
+        outstanding: &OpenForwards,
+    ) -> Result<(Session, Responses), Broken> {
         let Session { url, mut data, mut control, .. } = session;
         let replacement = self.replacement(&url).boxed();
         let (heartbeats, heartbeat_queue) = mpsc::channel(WIRE_QUEUE);
@@ -315,31 +351,54 @@ impl Link {
             data.append_entries(ReceiverStream::new(entry_queue)),
             forwarder.forward(wire::forward_stream(ReceiverStream::new(forward_queue), level)),
         )?;
-        let mut answers = stream::select(heartbeat_answers.into_inner(), entry_answers.into_inner());
-        let next = {
-            let mut others = pin!(async {
-                tokio::try_join!(
-                    self.deliver_urgent(control, &heartbeats, &beat),
-                    self.deliver_entries(&entries),
-                    self.bring_back_appends(&mut answers, &beat),
-                    self.bring_back_forwards(forward_answers.into_inner(), outstanding),
-                )
-                .map(|(never, ..)| never)
-            });
+        let mut responses = Responses {
+            heartbeats: heartbeat_answers.into_inner(),
+            entries: entry_answers.into_inner(),
+            forwards: forward_answers.into_inner(),
+        };
+        let replicate_until_replaced = async {
+            let mut acknowledgements = pin!(self.bring_back_appends(&mut responses.entries, &beat));
             let next = tokio::select! {
-                Err(broken) = &mut others => return Err(broken),
-                Err(broken) = self.deliver_forwards(forwards, outstanding) => return Err(broken),
+                Err(broken) = &mut acknowledgements => return Err(broken),
+                Err(broken) = self.deliver_entries(entries) => return Err(broken),
                 next = replacement => next,
             };
-            // The stream of forwarded requests is closed now, and the peer ends it after its last response. Heartbeats
-            // continue, but new requests wait, so there is a limit.
-            let _ = timeout(self.silence, others).await;
-            next
+            // The stream of entries is closed now, and the peer ends it after its last acknowledgement.
+            let _ = timeout(DRAIN_TIMEOUT, acknowledgements).await;
+            Ok(next)
         };
-        // Streams that end in order do not make the peer suspect this node.
-        drop((heartbeats, entries));
-        let _ = timeout(self.silence / 4, self.bring_back_appends(&mut answers, &beat)).await;
-        Ok(next)
+        // These continue while entries drain. Without the keepalives among the forwarded requests' responses, pings would time
+        // out behind the entries.
+        let others = async {
+            tokio::try_join!(
+                self.deliver_urgent(control, &heartbeats, &beat),
+                self.deliver_forwards(forwards, outstanding),
+                self.bring_back_appends(&mut responses.heartbeats, &beat),
+                self.bring_back_forwards(&mut responses.forwards, outstanding),
+            )
+        };
+        let next = tokio::select! {
+            next = replicate_until_replaced => next?,
+            Err(broken) = others => return Err(broken),
+        };
+        Ok((next, responses))
+    }
+
+    /// Reads the streams of a replaced session to their end, and reports the outcome of its forwarded requests.
+    ///
+    /// The peer suspects a leader whose newest stream is reset. If these streams have to be reset in the end, those of the
+    /// replacement are newer.
+    async fn drain(self, responses: Responses, outstanding: OpenForwards) {
+        let Responses { heartbeats, entries, mut forwards } = responses;
+        let forwards = async {
+            let answered = timeout(DRAIN_TIMEOUT, self.bring_back_forwards(&mut forwards, &outstanding));
+            let Err(broken) = answered.await.unwrap_or(Err(Broken::NotDrained));
+            // An actor that has exited needs no outcomes.
+            let _ = self.fail_forwards(outstanding, &broken).await;
+        };
+        // The core has given up these requests.
+        let discard = |appends: Streaming<_>| timeout(DRAIN_TIMEOUT, appends.count());
+        let _ = tokio::join!(forwards, discard(heartbeats), discard(entries));
     }
 
     async fn deliver_urgent(
@@ -431,7 +490,7 @@ impl Link {
 
     async fn deliver_entries(
         &self,
-        appends: &mpsc::Sender<v1::AppendEntriesRequest>,
+        appends: mpsc::Sender<v1::AppendEntriesRequest>,
     ) -> Result<Never, Broken> {
         loop {
             let (request, payloads) = self.outbox.next_append().await;
@@ -475,10 +534,10 @@ impl Link {
 
     async fn bring_back_appends(
         &self,
-        answers: &mut (impl Stream<Item = Result<v1::AppendEntriesResponse, Status>> + Unpin),
+        answers: &mut Streaming<v1::AppendEntriesResponse>,
         beat: &Beat,
     ) -> Result<Never, Broken> {
-        while let Some(answer) = answers.next().await.transpose()? {
+        while let Some(answer) = answers.message().await? {
             let (id, left_at) = *beat.lock().unwrap_or_else(PoisonError::into_inner);
             if id == answer.request_id {
                 self.round_trips.observe(left_at.elapsed().as_secs_f64());
@@ -492,7 +551,7 @@ impl Link {
 
     async fn bring_back_forwards(
         &self,
-        mut answers: Streaming<v1::ForwardResponse>,
+        answers: &mut Streaming<v1::ForwardResponse>,
         outstanding: &OpenForwards,
     ) -> Result<Never, Broken> {
         // As above: with a reserved place, a response is reported as soon as it is read. Otherwise it could be lost
@@ -509,25 +568,19 @@ impl Link {
         Err(Broken::Ended)
     }
 
-    async fn tear_down(&self, outstanding: OpenForwards, broken: Option<&Broken>) -> Result<(), ActorGone> {
-        for forward in self.outbox.link_down() {
-            self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
-        }
+    /// Reports the forwarded requests that will get no response.
+    async fn fail_forwards(&self, outstanding: OpenForwards, broken: &Broken) -> Result<(), ActorGone> {
         for id in outstanding.into_inner().unwrap_or_else(PoisonError::into_inner) {
             let failure = match broken {
-                Some(Broken::Status(status)) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
-                Some(broken) => {
+                Broken::Status(status) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
+                broken => {
                     let reason = format!("the link to the leader {} broke: {broken}", self.peer.name);
-                    ForwardFailure::Lost { reason }
-                }
-                None => {
-                    let reason = format!("the link to the leader {} was replaced", self.peer.name);
                     ForwardFailure::Lost { reason }
                 }
             };
             self.actor.forward_done(id, Err(failure)).await?;
         }
-        self.actor.link_lost(self.peer.id).await
+        Ok(())
     }
 
     fn identity(&self) -> Identity {

@@ -13,6 +13,7 @@ mod introduction;
 pub mod join;
 mod link;
 mod neighbours;
+mod preface;
 mod proof;
 mod pulse;
 mod receiver;

@@ -254,7 +254,11 @@ impl Proof {
 
     fn refusal_of_unknown(&self) -> Refusal {
         let shown = self.certificate.as_ref().map(ToString::to_string).unwrap_or_default();
-        let advice = "if that is a member of which the refusing node has not heard yet, list it in that node's --initial-cluster";
+        let cluster = self.actor.identity().cluster;
+        let advice = format!(
+            "if that is a member of which the refusing node has not heard yet, list it in that node's --initial-cluster; if \
+             it reuses the name of a removed member, give it a certificate with the URI lograft://{cluster}/NAME"
+        );
         Refusal::OtherCertificate { name: "a member".to_owned(), certificate: format!("{shown}: {advice}") }
     }
 

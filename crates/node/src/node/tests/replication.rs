@@ -66,3 +66,39 @@ fn a_follower_has_its_write_before_it_applies_anything() {
     bench.node.end_turn(&mut effects);
     assert_eq!((effects.changes.len(), bench.node.applied().get()), (1, 1));
 }
+
+/// Lets `ms` pass while n2 acknowledges only heartbeats. Returns the write blockers.
+fn blockers_after(bench: &mut Bench, ms: u32) -> Vec<WriteBlocker> {
+    for _ in 0..ms / 200 {
+        (0..20).for_each(|_| bench.ticks(1));
+        bench.acknowledge_heartbeat(N2);
+    }
+    bench.node.status().write_blockers
+}
+
+#[test]
+fn a_leader_whose_entries_do_not_arrive_reports_it_until_it_commits() {
+    let mut bench = of_three();
+    bench.elect();
+    assert_eq!(blockers_after(&mut bench, 10_000), [], "an idle leader has nothing to commit");
+    bench.ask(set("a", "1"));
+    bench.persist();
+    assert_eq!(blockers_after(&mut bench, 4_000), []);
+    assert_eq!(blockers_after(&mut bench, 2_000), [WriteBlocker::CommitStalled]);
+    bench.ask(set("b", &"x".repeat(1_000_000)));
+    bench.persist();
+    assert_eq!(blockers_after(&mut bench, 200), [WriteBlocker::CommitStalled], "a large write is no excuse");
+    bench.acknowledge_everything(N2);
+    assert_eq!(bench.node.status().write_blockers, []);
+}
+
+#[test]
+fn a_large_entry_has_time_to_pass_a_slow_link() {
+    let mut bench = of_three();
+    bench.elect();
+    bench.ask(set("a", &"x".repeat(1_000_000)));
+    bench.persist();
+    // Two copies take 8 s at 2 Mbit/s.
+    assert_eq!(blockers_after(&mut bench, 12_000), []);
+    assert_eq!(blockers_after(&mut bench, 2_000), [WriteBlocker::CommitStalled]);
+}

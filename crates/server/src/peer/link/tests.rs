@@ -211,30 +211,46 @@ async fn a_link_that_breaks_tells_what_was_lost_and_what_never_left() {
 }
 
 #[tokio::test]
-async fn a_link_that_is_made_again_loses_nothing() {
+async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
     let says = Says { in_handshake: PEER, with_votes: PEER };
     let mut bench = Bench::over(says, Dialer::default().aging(Duration::from_secs(2))).await;
-    let (mut appends, mut forwards) = bench.opened().await;
-    bench.forward(1, 60_000).await;
-    assert_eq!(next(&mut forwards).await.id, 1);
-    let no_more = timeout(PATIENCE, forwards.requests.message()).await.expect("it is old");
-    assert!(no_more.expect("in order").is_none());
-    // This one waits for the next link.
-    bench.forward(2, 60_000).await;
+    let (mut heartbeats, mut forwards) = bench.opened().await;
+    let mut entries = bench.peer.entries.take().expect("it is open");
+    assert_closed_in_order(&mut entries).await;
+
+    // Entries are still in transit, so the session keeps serving.
+    bench.outbox.push(PeerMessage::Heartbeat(heartbeat(7)));
+    assert_eq!(next(&mut heartbeats).await.request_id, 7);
+    for id in [1, 2] {
+        bench.forward(id, 60_000).await;
+        assert_eq!(next(&mut forwards).await.id, id);
+    }
+    entries.answers.send(Ok(matched(PEER, 6))).await.unwrap();
+    drop(entries);
+    assert!(matches!(bench.told().await, Event::PeerResponse { .. }));
+    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }));
+    assert_closed_in_order(&mut heartbeats).await;
+    assert_closed_in_order(&mut forwards).await;
+
+    // The replacement serves while the old session's requests are open.
+    let (_heartbeats, mut new_forwards) = bench.opened().await;
+    bench.forward(3, 60_000).await;
+    assert_eq!(next(&mut new_forwards).await.id, 3);
     forwards.answers.send(read_at(1, 9)).await.unwrap();
-    drop(forwards);
     let told = bench.told().await;
     assert!(matches!(&told, Event::ForwardDone { id: ForwardId(1), result: Ok(_) }), "{told:?}");
-    let no_more = timeout(PATIENCE, appends.requests.message()).await.expect("it ends, too");
-    assert!(no_more.expect("in order, or the peer would take this node for dead").is_none());
-    drop((appends, bench.peer.entries.take()));
+    drop(forwards);
     let told = bench.told().await;
     assert!(
-        matches!(&told, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) }),
+        matches!(&told, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::Lost { .. }) }),
         "{told:?}"
     );
-    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }));
-    let _streams = bench.opened().await;
+    assert!(!heartbeats.answers.is_closed(), "the peer would take a reset for a dead leader");
+}
+
+async fn assert_closed_in_order<Q, A>(stream: &mut testing::Stream<Q, A>) {
+    let end = timeout(PATIENCE, stream.requests.message()).await.expect("it is closed");
+    assert!(end.expect("in order").is_none());
 }
 
 #[tokio::test]
@@ -302,9 +318,7 @@ async fn a_link_keeps_serving_until_its_replacement_is_connected() {
 
     let mut moved = testing::peer(Says { in_handshake: PEER, with_votes: PEER }).await;
     bench.looked_for.send_replace(vec![moved.url.clone()]);
-    let no_more = timeout(PATIENCE, forwards.requests.message()).await.expect("it is replaced");
-    assert!(no_more.expect("in order").is_none());
-    drop((heartbeats, forwards, bench.peer.entries.take()));
+    assert_closed_in_order(&mut bench.peer.entries.take().expect("it is open")).await;
     let _streams = moved.opened().await;
 }
 

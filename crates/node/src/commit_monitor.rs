@@ -1,0 +1,47 @@
+//! Detects a leader that keeps its quorum but commits nothing.
+//!
+//! Heartbeats are small and have a connection of their own. They pass a network that drops large packets, so no election
+//! and no read reveals that entries do not arrive.
+
+use lograft_raft::Raft;
+use lograft_types::{LogIndex, Term};
+
+use crate::config::NodeConfig;
+
+/// How many election timeouts a commit may take, on top of the time to transmit its entries.
+const STALL_TIMEOUTS: u64 = 5;
+
+/// The slowest uplink that is never reported: 2 Mbit/s, which all followers share.
+const MIN_BYTES_PER_MS: u64 = 250;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(crate) struct CommitMonitor {
+    /// The term and the commit index at the last tick, if this node led and had uncommitted entries.
+    waiting_at: Option<(Term, LogIndex)>,
+    waited_ms: u64,
+    /// Stays set until the commit index advances, although further writes lengthen the time allowed.
+    is_stalled: bool,
+}
+
+impl CommitMonitor {
+    pub(crate) fn tick(&mut self, raft: &Raft, members: usize, config: &NodeConfig) {
+        let waiting_at = waiting_at(raft);
+        if waiting_at.is_none() || waiting_at != self.waiting_at {
+            *self = Self { waiting_at, ..Self::default() };
+            return;
+        }
+        self.waited_ms += config.tick_ms;
+        let bytes = raft.next_commit_bytes() * (members as u64).saturating_sub(1);
+        let allowed_ms = STALL_TIMEOUTS * config.election_timeout_ms() + bytes / MIN_BYTES_PER_MS;
+        self.is_stalled |= self.waited_ms >= allowed_ms;
+    }
+
+    pub(crate) fn is_stalled(&self, raft: &Raft) -> bool {
+        self.is_stalled && self.waiting_at == waiting_at(raft)
+    }
+}
+
+fn waiting_at(raft: &Raft) -> Option<(Term, LogIndex)> {
+    (raft.is_leader() && raft.commit() < raft.last().index).then(|| (raft.term(), raft.commit()))
+}
