@@ -94,7 +94,7 @@ static METHODS: &[Method] = methods! {
     "lograft.v1" "Lease/List": Unary, Users, Key, None => unary(Call::leases);
     "lograft.v1" "Auth/Show": Unary, Users, Request, None => unary(show_auth);
     "lograft.v1" "Auth/Change": Unary, Users, Request, Some(&decode_guard::CHANGE_AUTH) => unary(Call::change_auth);
-    "lograft.v1" "Cluster/Status": Unary, Observers, Request, None => unary(Call::status);
+    "lograft.v1" "Cluster/Status": Unary, Observers, Name, None => unary(Call::status);
     "lograft.v1" "Cluster/Health": Unary, Audience::Probes, Name, None => unary(cluster_health);
     "lograft.v1" "Cluster/MemberList": Unary, Users, Request, None => unary(Call::member_list);
     "lograft.v1" "Cluster/MemberChange": Unary, Users, Request, Some(&decode_guard::MEMBER_CHANGES)

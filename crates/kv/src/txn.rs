@@ -187,7 +187,9 @@ impl Txn {
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } | Op::Get { .. } => (longest, 0),
             Op::DeleteRange { prev_kv: true, .. } => (MAX_RETURNED_BYTES.max(longest), 0),
             Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => (0, 0),
-            Op::List(selection) if selection.keys_only || selection.count_only => (0, selection.max_bytes),
+            Op::List(selection) if selection.keys_only || selection.count_only => {
+                (0, selection.range.key().map_or(selection.max_bytes, |key| key.len()))
+            }
             // A page has at least one pair.
             Op::List(selection) => (0, selection.max_bytes.max(longest)),
             Op::Txn(txn) => txn.asked_bytes(longest),

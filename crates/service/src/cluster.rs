@@ -20,6 +20,9 @@ use crate::audit::AuditEvent;
 use crate::authorizer::{Freshness, Permission};
 use crate::{Error, Reply, RequestContext, Service, auth, quote, validate};
 
+/// About the size of one member in a response.
+const MEMBER_BYTES: usize = 400;
+
 /// What the service needs from the server around it.
 pub trait Environment: Debug + Send + Sync {
     /// The client port, then the peer port.
@@ -84,7 +87,10 @@ impl Service {
     /// The principal is no observer, or the node has stopped.
     pub async fn status(&self, context: &RequestContext) -> Result<NodeStatus, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
-        self.status_for_peer().await
+        let status = self.status_for_peer().await?;
+        // A front end may add the status of every other member, each of which lists all members.
+        context.reserve_response(status.node.members.len().pow(2) * MEMBER_BYTES).await?;
+        Ok(status)
     }
 
     /// The node's status, for a peer that its own port has authenticated.
@@ -155,6 +161,7 @@ impl Service {
         context: &RequestContext,
         serializable: bool,
     ) -> Result<Reply<Members>, Error> {
+        self.deny_unauthenticated(context)?;
         let auth = match serializable {
             true => self.0.node.auth(),
             false => match self.0.node.request(context, ClientRequest::Barrier).await {
@@ -170,7 +177,9 @@ impl Service {
         };
         self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Observe)?;
         let response = self.0.node.request(context, ClientRequest::Members).await?;
-        self.members_reply(response.header, response.body).await
+        let reply = self.members_reply(response.header, response.body).await?;
+        context.reserve_response(reply.value.membership.members.len() * MEMBER_BYTES).await?;
+        Ok(reply)
     }
 
     /// Makes all of these changes at once.

@@ -8,6 +8,7 @@ use lograft_node::limits::KIB;
 use tokio::time::Instant;
 
 use crate::admission::Account;
+use crate::authorizer::Permission;
 use crate::principal::Principal;
 use crate::{Connection, Error, Reservation, Service, WriteOutcome};
 
@@ -100,8 +101,11 @@ impl Service {
         let principal = Principal::new(head.authorization, remote);
         let identity = self.0.authorizer.authenticate(&principal, remote);
         let denial = identity.denial.filter(|_| !is_public);
-        let account =
-            Account { tenant: identity.tenant, is_anonymous: is_public || denial.is_some(), is_stream };
+        let account = Account {
+            tenant: identity.tenant,
+            is_anonymous: is_public || remote.is_observer || denial.is_some(),
+            is_stream,
+        };
         let reservation = connection.reserve(account, head.size_bytes)?;
         let (now, request_timeout) =
             (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));
@@ -118,6 +122,19 @@ impl Service {
             unauthenticated: denial
                 .map(|denial| Box::new(Error::from(denial).with_outcome(WriteOutcome::Unknown))),
         })
+    }
+
+    /// Denies a client whose credential a majority has found invalid, before a read does any work for it.
+    pub(crate) fn deny_unauthenticated(&self, context: &RequestContext) -> Result<(), Error> {
+        if context.unauthenticated.as_ref().is_some_and(|error| error.outcome == Some(WriteOutcome::Unknown))
+        {
+            self.0.authorizer.authorize_in(
+                context,
+                self.0.node.auth().as_ref(),
+                Permission::Authenticated,
+            )?;
+        }
+        Ok(())
     }
 
     /// Grows the request's reservation to cover `total_bytes` of its body, as received or after decompression.

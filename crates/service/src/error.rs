@@ -108,7 +108,8 @@ impl Error {
 
     /// Marks the denial of a write whose earlier attempt may have been applied.
     pub(crate) fn maybe_applied_before(self) -> Self {
-        let message = format!("outcome unknown: the request may have been applied before: {}", self.message);
+        let cause = self.message.strip_prefix("not applied: ").unwrap_or(&self.message);
+        let message = format!("outcome unknown: the request may have been applied before: {cause}");
         Self { message, outcome: Some(WriteOutcome::Unknown), ..self }
     }
 

@@ -41,6 +41,7 @@ impl Service {
     /// A missing permission, or no leader in time. An expired lease is no error: see [`KeptAlive::ttl_ms`].
     pub async fn keep_alive(&self, context: &RequestContext, lease: LeaseId) -> KeepAliveResult {
         validate::lease(lease)?;
+        self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::KeepAlive, context.deadline).await?;
         let Reply { header, value } = match self.authorize_keep_alive(context, lease).await? {
             Some(header) => Reply { header, value: None },

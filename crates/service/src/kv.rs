@@ -64,6 +64,7 @@ impl Service {
         consistency: Consistency,
     ) -> Result<Reply<Option<KeyValue>>, Error> {
         validate::key(&key, self.limits())?;
+        self.deny_unauthenticated(context)?;
         self.0.node.catch_up_for(consistency).await;
         let response =
             self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
@@ -214,6 +215,7 @@ impl Service {
             return Ok(Reply { header, value: txn_effect(value)? });
         }
         request_id.as_ref().map_or(Ok(()), validate::request_id)?;
+        self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, consistency).await?;
         let user =
@@ -246,7 +248,7 @@ impl Service {
                     operand: Operand::ModRevision(revision),
                 });
                 // If the comparison fails, this finds the key's mod_revision.
-                let (range, max_bytes) = (KeyRange::only(key), self.limits().max_key_bytes);
+                let (range, max_bytes) = (KeyRange::only(key), usize::MAX);
                 let found = Selection { range, limit: 1, max_bytes, keys_only: true, ..Selection::default() };
                 let (success, failure) = (vec![operation], vec![Op::List(found)]);
                 Command::Txn(Txn { if_lease, compare: compare.into_iter().collect(), success, failure })

@@ -118,6 +118,7 @@ impl Service {
         keys_after: Option<Bytes>,
     ) -> Result<Reply<LeaseStatus>, Error> {
         validate::lease(lease)?;
+        self.deny_unauthenticated(context)?;
         let Reply { header, value: time } = self.lease_time(context, lease, false).await?;
         // This state is at least as new as the leader's response.
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
@@ -162,6 +163,7 @@ impl Service {
             1..=MAX_LISTED => limit,
             _ => return Err(Error::invalid(format!("limit is {limit} leases, the limit is {MAX_LISTED}"))),
         };
+        self.deny_unauthenticated(context)?;
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
         let user = self
             .0

@@ -51,18 +51,25 @@ impl Service {
             // The auth state changed while the write was in flight. The new state denies it with the exact reason and
             // outcome, or it allows another attempt.
             (Refusal::Nobody | Refusal::Forbidden, _) => {
-                let is_repeatable = matches!(unsigned, Command::Once(..));
-                let uncertain = |error: Error| match error.reason {
-                    Reason::Unauthenticated | Reason::PermissionDenied if is_repeatable => {
-                        error.with_outcome(WriteOutcome::Unknown)
+                let retry = async {
+                    self.0.node.barrier(context).await?;
+                    let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
+                    let reply = self.submit(context, &command).await?;
+                    match &reply.value {
+                        Effect::Refused(refusal @ (Refusal::Nobody | Refusal::Forbidden)) => {
+                            Err(self.0.audit.denied(context, refusal.into(), event()))
+                        }
+                        Effect::Refused(refusal) => Err(refusal.into()),
+                        _ => Ok(reply),
+                    }
+                };
+                // An earlier attempt with the same request id may have been applied while it was still allowed.
+                retry.await.map_err(|error| match unsigned {
+                    Command::Once(..) if error.outcome == Some(WriteOutcome::NotApplied) => {
+                        error.maybe_applied_before()
                     }
                     _ => error,
-                };
-                self.0.node.barrier(context).await?;
-                let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
-                let reply = self.submit(context, &command).await?;
-                let Effect::Refused(refusal) = &reply.value else { return Ok(reply) };
-                Err(uncertain(refusal.into()))
+                })
             }
             (Refusal::NoLease(lease), _) if signer.is_some() && self.0.audit.is_logged() => {
                 if let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await {
@@ -76,7 +83,9 @@ impl Service {
 
     async fn submit(&self, context: &RequestContext, command: &Command) -> Result<Reply<Effect>, Error> {
         let worst = Cost::worst_case(command, self.limits().max_value_bytes);
-        let in_flight = match worst == Cost::default() {
+        let is_cheap =
+            worst.keys == 0 && context.reservation.covers(&ResponsePermit::default(), worst.response_bytes);
+        let in_flight = match is_cheap {
             true => None,
             false => Some(Box::pin(self.reserve(context, command, worst)).await?),
         };
@@ -90,9 +99,13 @@ impl Service {
         if let Some(mut permit) = permit {
             let bytes = outcome.effect.size_bytes();
             if !context.reservation.covers(&permit, bytes) {
-                // The values have grown since the estimate. The write is applied, so it can only wait.
+                // The values have grown since the estimate. A result that waited for memory would not be counted.
                 drop(permit);
-                permit = Box::pin(context.await_response_permit(bytes)).await;
+                permit = context.reservation.try_reserve_response(bytes).ok_or_else(|| {
+                    let message = "outcome unknown: there is no memory for the result of the write: read the other \
+                                   responses, and send it again with the same request id";
+                    Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
+                })?;
             }
             context.reservation.attach(permit);
         }
@@ -179,6 +192,12 @@ fn returned_bytes(store: &Store, txn: &Txn) -> usize {
         Op::DeleteRange { range, prev_kv: true } => range_bytes(range).min(MAX_RETURNED_BYTES),
         Op::Set { .. } | Op::Delete { .. } | Op::DeleteRange { .. } => 0,
         Op::List(selection) if selection.count_only => 0,
+        Op::List(selection)
+            if selection.keys_only
+                && let Some(key) = selection.range.key() =>
+        {
+            key.len()
+        }
         Op::List(selection) => range_bytes(&selection.range).min(selection.max_bytes),
         Op::Txn(inner) => returned_bytes(store, inner),
     };
