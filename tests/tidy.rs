@@ -72,8 +72,12 @@ fn dependencies(package: &str) -> BTreeSet<String> {
 #[test]
 fn dependencies_point_one_way() {
     const WIRE: &[&str] = &["axum", "lograft-client", "lograft-net", "lograft-proto", "prost", "tonic"];
-    let rules =
-        [("lograft-server", &["lograft-client"][..]), ("lograft-actor", WIRE), ("lograft-config", WIRE)];
+    let rules = [
+        ("lograft-server", &["lograft-client"][..]),
+        ("lograft-actor", WIRE),
+        ("lograft-service", WIRE),
+        ("lograft-config", WIRE),
+    ];
     for (package, forbidden) in rules {
         let needed = dependencies(package);
         assert!(needed.contains("lograft-raft"), "indirect dependencies are listed: {needed:?}");

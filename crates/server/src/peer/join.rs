@@ -505,7 +505,9 @@ async fn ask(
     match answer.await {
         Ok(response) if let Err(refusal) = check_protocol(response.protocol) => match response.answer() {
             // A cluster exists there, so this node must not bootstrap another one in its place.
-            Answer::Refused => Ok(v1::JoinResponse { reason: refusal.to_string(), ..response }),
+            Answer::Refused => {
+                Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
+            }
             Answer::Unspecified | Answer::New | Answer::MayFound | Answer::Joined => Err(refusal.to_string()),
         },
         Ok(response) => Ok(v1::JoinResponse {
