@@ -37,6 +37,7 @@ struct State {
     error: Option<RequestError>,
     forgets_ids: bool,
     mute: bool,
+    holds_writes: bool,
     mutes_watches: bool,
     held: Vec<PendingRequest>,
     leaderless: bool,
@@ -66,10 +67,15 @@ impl Script {
         self.state.lock().unwrap().mute = true;
     }
 
+    /// From now on writes wait, and reads are served.
+    pub fn hold_writes(&self) {
+        self.state.lock().unwrap().holds_writes = true;
+    }
+
     /// Answers the waiting requests.
     pub fn release(&self) {
         let mut state = self.state.lock().unwrap();
-        state.mute = false;
+        (state.mute, state.holds_writes) = (false, false);
         for pending in std::mem::take(&mut state.held) {
             state.answer(pending);
         }
@@ -110,12 +116,22 @@ impl Script {
         self.seen.lock().unwrap().clone()
     }
 
+    /// Clears the list of requests so far.
+    pub fn clear_seen(&self) {
+        self.seen.lock().unwrap().clear();
+    }
+
     fn take(&self, message: ClientMessage) {
         let mut state = self.state.lock().unwrap();
         match message {
             ClientMessage::Request(pending) => {
                 self.seen.lock().unwrap().push((pending.request.clone(), pending.timeout_ms));
-                if state.mute { state.held.push(pending) } else { state.answer(pending) }
+                let is_write = matches!(pending.request, ClientRequest::Write(_));
+                if state.mute || state.holds_writes && is_write {
+                    state.held.push(pending)
+                } else {
+                    state.answer(pending)
+                }
             }
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
@@ -267,6 +283,7 @@ pub fn node(limits: Limits) -> (NodeHandle, Script) {
         error: None,
         forgets_ids: false,
         mute: false,
+        holds_writes: false,
         mutes_watches: false,
         held: Vec::new(),
         leaderless: false,

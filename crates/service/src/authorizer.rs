@@ -85,9 +85,9 @@ impl Permission<'_> {
             Self::Authenticated => None,
             Self::Read(range) => access.lacks(user, Right::Read(range.clone())),
             Self::Txn(txn) => access.lacks_for_txn(user, txn),
-            Self::Write(command) => access
-                .lacks_for(user, command)
-                .or_else(|| access.lacks_any_write(user, command)),
+            Self::Write(command) => {
+                access.lacks_for(user, command).or_else(|| access.lacks_any_write(user, command))
+            }
             Self::GrantLeases => access.lacks(user, Right::Lease),
             Self::Observe => access.lacks(user, Right::Observe),
             Self::Backup => access.lacks(user, Right::Backup),

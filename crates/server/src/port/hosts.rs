@@ -142,7 +142,7 @@ mod tests {
         ] {
             for path in ["/v1/kv/k", "/metrics", "/ui/", "/readyz?verbose", "/lograft.v1.Kv/Set"] {
                 let refused = hosts().check(&request(host, path)).expect_err(host);
-                assert!(refused.message.contains("--allowed-host"), "{refused}");
+                assert!(refused.message().contains("--allowed-host"), "{refused}");
             }
             assert!(hosts().check(&request(host, "/readyz")).is_ok(), "a balancer may use any name");
         }

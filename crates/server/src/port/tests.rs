@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use axum::http;
-use lograft_kv::{AccessChange, Command};
+use lograft_actor::RequestOptions;
+use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_kv::{AccessChange, Command, KeyRight, Role, Signer};
 use lograft_node::limits::{Limits, MIB};
 use lograft_node::{ClientRequest, Consistency, RequestError};
-use lograft_types::{LogIndex, MemberChange, NodeId};
+use lograft_service::{Reason, ServiceConfig};
+use lograft_types::{LogIndex, MemberChange, NodeId, token};
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -17,8 +20,9 @@ use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
+use tonic_types::StatusExt;
 
-use crate::scripted_node::{CLUSTER, NODE, Port, api_with_file, database_file};
+use crate::scripted_node::{CLUSTER, NODE, Port, database_file, node};
 use lograft_proto::v1;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;
@@ -26,8 +30,11 @@ use lograft_proto::v1::lease_client::LeaseClient;
 use lograft_proto::v1::member_change::Change;
 use lograft_proto::{FOUND_MOD_REVISION, OUTCOME};
 
+mod admission;
+mod endings;
 mod members;
 mod ports;
+mod wire;
 
 async fn port() -> (Port, KvClient<Channel>) {
     let port = Port::open(Limits::default()).await;
@@ -45,6 +52,41 @@ fn get(key: impl Into<String>) -> v1::GetRequest {
 
 fn delete(key: impl Into<String>) -> v1::DeleteRequest {
     v1::DeleteRequest { key: key.into(), ..Default::default() }
+}
+
+#[track_caller]
+pub(super) fn reason(status: &Status) -> Reason {
+    let info = status.get_details_error_info().unwrap_or_else(|| panic!("no reason: {status:?}"));
+    Reason::from_name(&info.reason).expect("a known reason")
+}
+
+async fn change_auth(port: &Port, change: AccessChange) {
+    let mut command = Command::Access(change);
+    if port.handle.feed().guard().is_some() {
+        command = Command::By(Signer::User("root".to_owned()), Box::new(command));
+    }
+    port.handle.request(ClientRequest::Write(command), RequestOptions::default()).await.unwrap();
+}
+
+/// Enables auth, and returns the token of the user `root`, who may do everything.
+async fn enable_auth(port: &Port) -> String {
+    let (root, secret) = (|| "root".to_owned(), token::new());
+    let keys = vec![KeyRight { prefix: Default::default(), read: true, write: true }];
+    let sha256 = token::digest(&secret).unwrap();
+    for change in [
+        AccessChange::SetRole { name: root(), role: Role { operator: true, keys, ..Default::default() } },
+        AccessChange::SetUser { name: root(), roles: [root()].into() },
+        AccessChange::AddToken { user: root(), sha256, created_s: 0, expires_s: 0 },
+        AccessChange::Enable,
+    ] {
+        change_auth(port, change).await;
+    }
+    secret
+}
+
+async fn revoke_token(port: &Port, secret: &str) {
+    let sha256 = token::digest(secret).unwrap();
+    change_auth(port, AccessChange::RemoveToken { user: "root".to_owned(), sha256 }).await;
 }
 
 #[track_caller]
@@ -96,7 +138,11 @@ async fn a_key_is_set_read_listed_and_deleted() {
 async fn a_file_is_written_and_streamed() {
     let dir = tempfile::tempdir().unwrap();
     let file = database_file(dir.path(), 30, 20_000);
-    let port = Port::open_api(api_with_file(&file)).await;
+    let (handle, script) = node(Limits::default());
+    script.has_file((&file).into());
+    let files = SnapshotFiles::new(dir.path(), CLUSTER);
+    let port =
+        Port::open_service(ServiceConfig { files, ..lograft_api::testing::config(handle) }, script).await;
     let mut cluster = ClusterClient::new(port.channel().await);
     let snapshot = cluster.snapshot(v1::SnapshotRequest {}).await.unwrap().into_inner();
     assert_eq!((snapshot.index, snapshot.keys, snapshot.size_bytes), (31, 30, file.size_bytes()));
@@ -241,49 +287,6 @@ async fn bytes_that_are_not_utf8_are_invalid() {
 }
 
 #[tokio::test]
-async fn a_call_gets_the_same_response_directly_as_from_the_library() {
-    let (port, mut kv) = port().await;
-    kv.set(set("k", "v")).await.unwrap();
-    let framed =
-        |flag: u8, message: &[u8]| [&[flag], &(message.len() as u32).to_be_bytes()[..], message].concat();
-    let whole = framed(0, &get("k").encode_to_vec());
-    let bodies = [
-        vec![whole.clone()],
-        whole.chunks(3).map(<[u8]>::to_vec).collect(),
-        vec![whole.clone(), whole.clone()],
-        vec![whole.repeat(2)],
-        vec![whole.clone(), vec![0]],
-        vec![whole[..whole.len() - 1].to_vec()],
-        vec![framed(1, &get("k").encode_to_vec())],
-        vec![framed(0, &[0xff])],
-        vec![framed(0, &[])],
-        vec![],
-    ];
-    let mut channel = port.channel().await;
-    for parts in bodies {
-        let mut responses = Vec::new();
-        // Only the library serves the second one.
-        for content_type in ["application/grpc", "application/grpc+proto"] {
-            let parts = tokio_stream::iter(parts.clone()).map(Ok::<_, Status>);
-            let request = http::Request::post("/lograft.v1.Kv/Get").header("content-type", content_type);
-            let request = request.body(tonic::body::Body::new(axum::body::Body::from_stream(parts)));
-            std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
-            let (head, mut body) = channel.call(request.unwrap()).await.unwrap().into_parts();
-            let mut said = format!("{} {:?}", head.status, head.headers);
-            while let Some(frame) = std::future::poll_fn(|context| {
-                http_body::Body::poll_frame(std::pin::Pin::new(&mut body), context)
-            })
-            .await
-            {
-                said += &format!(" {frame:?}");
-            }
-            responses.push(said);
-        }
-        assert_eq!(responses[0], responses[1], "{parts:?}");
-    }
-}
-
-#[tokio::test]
 async fn over_http_2_only_a_response_that_is_no_grpc_has_a_date() {
     let (port, mut kv) = port().await;
     assert!(!kv.set(set("k", "v")).await.unwrap().metadata().contains_key("date"));
@@ -380,7 +383,12 @@ async fn deadlines_and_consistency_reach_the_node() {
         (Consistency::Serializable, 800),
         (Consistency::Linearizable, own),
     ];
-    assert_eq!(seen, expected);
+    assert_eq!(seen.len(), expected.len());
+    for ((consistency, timeout_ms), (expected, max_ms)) in seen.into_iter().zip(expected) {
+        // The node gets what is left of the deadline.
+        assert_eq!(consistency, expected);
+        assert!(timeout_ms <= max_ms && (max_ms == 800 || timeout_ms > 800), "{timeout_ms} of {max_ms}");
+    }
 }
 
 #[tokio::test]
@@ -396,7 +404,7 @@ async fn without_a_permit_the_answer_comes_at_once() {
         health.check(HealthCheckRequest::default()).await.unwrap();
     }
     let refused = kv.set(set("k", "v")).await.unwrap_err();
-    assert_eq!(refused.code(), Code::ResourceExhausted);
+    assert_eq!(reason(&refused), Reason::Overloaded);
     assert!(refused.message().contains("max-pending-requests is used up (limit 1)"), "{refused:?}");
     port.script.release();
     waiting.await.unwrap().unwrap();
@@ -458,8 +466,8 @@ async fn a_stream_keeps_many_leases_alive_and_ends_with_its_node() {
 
 #[tokio::test]
 async fn a_stranger_gets_no_stream_of_keep_alives() {
-    let (api, script) = crate::scripted_node::api(Limits::default());
-    let port = Port::open_api((crate::api::caller::tests::with_rights(api).await, script)).await;
+    let (port, _) = port().await;
+    enable_auth(&port).await;
     let silent = tokio_stream::pending::<v1::KeepAliveRequest>();
     let refused = LeaseClient::new(port.channel().await).keep_alive(silent).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
@@ -467,22 +475,12 @@ async fn a_stranger_gets_no_stream_of_keep_alives() {
 
 #[tokio::test]
 async fn a_silent_stream_of_keep_alives_ends_when_its_token_is_revoked() {
-    use v1::change_auth_request::Change;
-    let (api, script) = crate::scripted_node::api(Limits::default());
-    let api = crate::api::caller::tests::with_rights(api).await;
-    let port = Port::open_api((api.clone(), script)).await;
-    let change = async |change| {
-        let changed = api.change_auth(v1::ChangeAuthRequest { change: Some(change) }, None);
-        crate::api::caller::Caller::Certified("root".into()).scope(changed).await.unwrap()
-    };
-    let secret = lograft_types::token::new();
-    let sha256 = lograft_types::token::digest(&secret).unwrap();
-    let token = v1::Token { user: "ann".to_owned(), sha256, ..Default::default() };
-    change(Change::AddToken(token.clone())).await;
+    let (port, _) = port().await;
+    let secret = enable_auth(&port).await;
     let mut silent = tonic::Request::new(tokio_stream::pending::<v1::KeepAliveRequest>());
     silent.metadata_mut().insert("authorization", format!("Bearer {secret}").parse().unwrap());
     let mut stream = LeaseClient::new(port.channel().await).keep_alive(silent).await.unwrap().into_inner();
-    change(Change::RemoveToken(token)).await;
+    revoke_token(&port, &secret).await;
     let ended = tokio::time::timeout(Duration::from_secs(60), stream.message()).await.expect("it ends");
     assert_eq!(ended.unwrap_err().code(), Code::Unauthenticated);
 }
@@ -517,7 +515,8 @@ async fn streams_of_reflection_are_few_and_leave_holders_their_places() {
         }
         assert!(open.len() <= 200);
     };
-    assert_eq!((open.len(), refused.code()), (200, Code::ResourceExhausted));
+    assert_eq!(reason(&refused), Reason::Overloaded);
+    assert!(open.len() >= 64, "{}", open.len());
     LeaseClient::new(port.channel().await).keep_alive(tokio_stream::pending()).await.unwrap();
 }
 

@@ -9,7 +9,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::http;
+use lograft_actor::NodeHandle;
+use lograft_api::FrontEnd;
+use lograft_api::testing::{config, front_end};
 use lograft_node::limits::Limits;
+use lograft_service::{Remote, ServiceConfig};
 use lograft_types::ClusterId;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -17,13 +21,12 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
-use super::{Script, api, node};
-use crate::api::Api;
+use super::{Script, node};
 #[cfg(test)]
 use crate::port::connection::Timeouts;
 use crate::port::connection_limit::ConnectionLimits;
-use crate::port::{self, Audience, Grace};
-use crate::server::routes::{client_router, observer_router, peer_router};
+use crate::port::{self, Audience, Grace, Routes};
+use crate::server::routes::peer_router;
 use crate::tls::Tls;
 use lograft_net::Listener;
 
@@ -33,12 +36,18 @@ const ANY_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::I
 /// Longer than any request of a test takes.
 const GRACE: Grace = Grace(Duration::from_secs(30));
 
+/// More than any test opens.
+const MAX_CONNECTIONS: usize = 1000;
+
 /// The client port of a scripted node.
 pub struct Port {
     /// Where it listens.
     pub address: SocketAddr,
     /// How the node behaves.
     pub script: Script,
+    pub(crate) handle: NodeHandle,
+    /// `None` on the peer port.
+    front_end: Option<Arc<FrontEnd>>,
     stop: Option<oneshot::Sender<()>>,
     server: JoinHandle<()>,
 }
@@ -46,78 +55,105 @@ pub struct Port {
 impl Port {
     /// Opens a free port.
     pub async fn open(limits: Limits) -> Self {
-        let (api, script) = api(limits);
-        let port = port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE);
-        Self::serve(script, port.calling(api)).await
+        Self::open_client(limits, ANY_ADDRESS, MAX_CONNECTIONS, |port| port).await
     }
 
-    /// With a place for this many connections, and with these time limits.
+    /// Opens a port for this many connections, with these time limits.
     #[cfg(test)]
     pub(crate) async fn open_with(limits: Limits, connections: usize, timeouts: Timeouts) -> Self {
-        let (api, script) = api(limits);
-        let routes = client_router(api.clone());
-        let port = port::Port::new(Audience::Clients, routes, &limits, connections, GRACE).calling(api);
-        Self::serve(script, port.with_timeouts(timeouts)).await
+        let configure = |port: port::Port| port.with_timeouts(timeouts).of_cluster(super::CLUSTER);
+        Self::open_client(limits, ANY_ADDRESS, connections, configure).await
     }
 
-    /// Of a node that is of this cluster.
+    /// Opens the port of a node of this cluster.
     pub async fn open_in(cluster: ClusterId) -> Self {
         Self::open_in_at(cluster, ANY_ADDRESS).await
     }
 
-    /// The same at this address.
+    /// Opens the port of a node of this cluster at this address.
     pub async fn open_in_at(cluster: ClusterId, address: SocketAddr) -> Self {
-        let limits = Limits::default();
-        let (api, script) = api(limits);
-        let port =
-            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
-        Self::serve_at(script, port.of_cluster(cluster), address).await
+        Self::open_client(Limits::default(), address, MAX_CONNECTIONS, |port| port.of_cluster(cluster)).await
     }
 
-    /// With TLS.
+    /// Opens a port with TLS.
     pub(crate) async fn open_tls(tls: Arc<Tls>) -> Self {
-        let limits = Limits::default();
-        let (api, script) = api(limits);
-        let port =
-            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
-        Self::serve(script, port.with_tls(Some(tls))).await
+        Self::open_client(Limits::default(), ANY_ADDRESS, MAX_CONNECTIONS, |port| port.with_tls(Some(tls)))
+            .await
     }
 
-    /// The client port of this scripted node.
-    pub(crate) async fn open_api((api, script): (Api, Script)) -> Self {
-        let limits = Limits::default();
-        let port =
-            port::Port::new(Audience::Clients, client_router(api.clone()), &limits, 1000, GRACE).calling(api);
-        Self::serve(script, port).await
+    /// Opens the client port of a service with this configuration.
+    pub(crate) async fn open_service(config: ServiceConfig, script: Script) -> Self {
+        Self::open_api(config, script, ANY_ADDRESS, |routes| {
+            port::Port::new(Audience::Clients, routes, MAX_CONNECTIONS, GRACE)
+        })
+        .await
     }
 
-    /// The port for observers of this scripted node, with as many places as 1024 file descriptors allow.
-    pub(crate) async fn open_for_observers((api, script): (Api, Script)) -> Self {
-        let limits = Limits::default();
-        let places = ConnectionLimits::of(1024, None, true).clients;
-        let port = port::Port::new(Audience::Observers, observer_router(api), &limits, places, GRACE);
-        Self::serve(script, port).await
+    /// Opens this node's port for observers, for as many connections as 1024 file descriptors allow.
+    pub(crate) async fn open_for_observers(&self) -> Self {
+        let connections = ConnectionLimits::of(1024, None, true).clients;
+        Self::open_api(config(self.handle.clone()), self.script.clone(), ANY_ADDRESS, |routes| {
+            port::Port::new(Audience::Observers, routes, connections, GRACE)
+        })
+        .await
     }
 
     /// A peer port whose peer service answers no request.
     pub(crate) async fn open_peers(limits: Limits) -> Self {
         let (handle, script) = node(limits);
-        let routes = peer_router(handle, NoRaft);
-        Self::serve(script, port::Port::new(Audience::Peers, routes, &limits, 1000, GRACE)).await
+        let port =
+            port::Port::new(Audience::Peers, peer_router(handle.clone(), NoRaft), MAX_CONNECTIONS, GRACE);
+        Self::serve(handle, script, None, port, ANY_ADDRESS).await
     }
 
-    async fn serve(script: Script, port: port::Port) -> Self {
-        Self::serve_at(script, port, ANY_ADDRESS).await
+    async fn open_client(
+        limits: Limits,
+        address: SocketAddr,
+        connections: usize,
+        configure: impl FnOnce(port::Port) -> port::Port,
+    ) -> Self {
+        let (handle, script) = node(limits);
+        Self::open_api(config(handle), script, address, |routes| {
+            configure(port::Port::new(Audience::Clients, routes, connections, GRACE))
+        })
+        .await
     }
 
-    async fn serve_at(script: Script, port: port::Port, address: SocketAddr) -> Self {
+    async fn open_api(
+        config: ServiceConfig,
+        script: Script,
+        address: SocketAddr,
+        port: impl FnOnce(Routes) -> port::Port,
+    ) -> Self {
+        let (handle, front_end) = (config.handle.clone(), front_end(config));
+        // A new service first catches up with a barrier, which tests should not have to expect.
+        let remote = Remote { address: None, certificate_name: None, is_private: true, is_observer: false };
+        let read = http::Request::get("/v1/kv/k?serializable=true").body(axum::body::Body::empty()).unwrap();
+        front_end.connect(remote).serve(read).await;
+        script.clear_seen();
+        let port = port(Routes::Api(Arc::clone(&front_end)));
+        Self::serve(handle, script, Some(front_end), port, address).await
+    }
+
+    async fn serve(
+        handle: NodeHandle,
+        script: Script,
+        front_end: Option<Arc<FrontEnd>>,
+        port: port::Port,
+        address: SocketAddr,
+    ) -> Self {
         let listener = Listener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel::<()>();
         let server = tokio::spawn(port::serve(listener, port, async {
             let _ = stopped.await;
         }));
-        Self { address, script, stop: Some(stop), server }
+        Self { address, script, handle, front_end, stop: Some(stop), server }
+    }
+
+    /// The memory that the requests to this port hold.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.front_end.as_ref().expect("the peer port reserves nothing").admission().reserved_bytes()
     }
 
     /// Starts a graceful shutdown.

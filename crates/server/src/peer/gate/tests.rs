@@ -23,7 +23,7 @@ use crate::peer::join::{Caller, Newcomer, NewcomerService};
 use crate::peer::testing::{self, IDENTITY, PATIENCE};
 use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
-use crate::port::{Audience, Grace, Port, serve};
+use crate::port::{Audience, Grace, Port, Routes, serve};
 use crate::scripted_node;
 use crate::server::routes::{bootstrap_peer_router, peer_router};
 use crate::tls::{Tls, Verifier};
@@ -123,12 +123,12 @@ struct PeerPort {
 }
 
 impl PeerPort {
-    async fn open(routes: axum::Router) -> Self {
+    async fn open(routes: Routes) -> Self {
         let dir = tempfile::tempdir().unwrap();
         issue_certificates(dir.path());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let port = Port::new(Audience::Peers, routes, &Limits::default(), 1000, Grace(PATIENCE));
+        let port = Port::new(Audience::Peers, routes, 1000, Grace(PATIENCE));
         tokio::spawn(serve(listener, port.with_tls(Some(tls(dir.path(), "n1"))), std::future::pending()));
         Self { dir, address }
     }
@@ -194,7 +194,7 @@ impl Node {
         actor.knows(vec![member(2), member(3)]);
         let (stop, stopping) = watch::channel(false);
         let files = SnapshotFiles::new(Path::new("unused"), IDENTITY.cluster);
-        let api = crate::api::Api::new(handle.clone(), files.clone(), "test");
+        let api = lograft_service::Service::new(lograft_api::testing::config(handle.clone()));
         let service =
             RaftService::new(actor.clone(), handle.clone(), testing::own_introduction(), files, stopping);
         let port = PeerPort::open(peer_router(handle, Gate::new(service.reporting(Arc::new(api))))).await;
@@ -406,7 +406,7 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
         }
     }
 
-    let port = PeerPort::open(axum::Router::new().fallback(refuse)).await;
+    let port = PeerPort::open(Routes::Router(axum::Router::new().fallback(refuse))).await;
     // "other-cluster" is bound to cluster 1.
     for (identity, claimed, counts) in [("n2", 2, true), ("n2", 1, false), ("other-cluster", 2, false)] {
         let newcomer = Newcomer {

@@ -13,7 +13,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::*;
 use crate::peer::testing::{self, CLUSTER, FILE_TERM};
 use crate::peer::{Gate, RaftService};
-use crate::port::{Audience, Grace, Port, serve};
+use crate::port::{Audience, Grace, Port, Routes, serve};
 use crate::scripted_node;
 use crate::server::routes::peer_router;
 use crate::tls::Certificate;
@@ -123,11 +123,11 @@ impl Bench {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let mut routes = peer_router(handle, Gate::new(service));
-        if let Some(certificate) = certificate {
-            routes = routes.layer(axum::Extension(certificate));
+        if let (Routes::Router(router), Some(certificate)) = (&mut routes, certificate) {
+            *router = router.clone().layer(axum::Extension(certificate));
         }
         let actor = port;
-        let port = Port::new(Audience::Peers, routes, &limits, 8, Grace(WAIT));
+        let port = Port::new(Audience::Peers, routes, 8, Grace(WAIT));
         let mut stopped = stopping;
         tokio::spawn(serve(listener, port, async move { drop(stopped.wait_for(|stop| *stop).await) }));
         let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();

@@ -28,24 +28,22 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// A client of the service, and what the actor would receive.
 async fn open(limits: Limits) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
     let (handle, _script) = scripted_node::node(limits);
-    let (client, lane, _stop, _server) = open_for(handle, limits).await;
+    let (client, lane, _stop, _server) = open_for(handle).await;
     (client, lane)
 }
 
 /// Like [`open`], for a given node. Also returns a sender that stops the service, and the task that ends with it.
 async fn open_for(
     handle: NodeHandle,
-    limits: Limits,
 ) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>, watch::Sender<bool>, JoinHandle<()>) {
     let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-    let (client, stop, server) = serve_for(actor, handle, limits).await;
+    let (client, stop, server) = serve_for(actor, handle).await;
     (client, lane, stop, server)
 }
 
 async fn serve_for(
     actor: PeerHandle,
     handle: NodeHandle,
-    limits: Limits,
 ) -> (RaftClient<Channel>, watch::Sender<bool>, JoinHandle<()>) {
     let introduction = testing::own_introduction();
     let (stop, stopping) = watch::channel(false);
@@ -54,7 +52,7 @@ async fn serve_for(
     let service = Gate::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let port = Port::new(Audience::Peers, peer_router(handle, service), &limits, 8, Grace(PATIENCE));
+    let port = Port::new(Audience::Peers, peer_router(handle, service), 8, Grace(PATIENCE));
     let server = tokio::spawn(serve(listener, port, stop_after(stop.clone())));
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
     (RaftClient::new(channel), stop, server)
@@ -137,7 +135,7 @@ async fn a_response_says_whether_the_node_has_clients() {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
         let (handle, _script) = scripted_node::node(Limits::default());
-        let (mut client, _stop, _server) = serve_for(actor, handle, Limits::default()).await;
+        let (mut client, _stop, _server) = serve_for(actor, handle).await;
         let answers =
             tokio::spawn(async move { client.append_entries(tokio_stream::iter([append(1)])).await });
         let (_, to_peer) = hear_opened(&mut lane).await;
@@ -261,7 +259,7 @@ async fn hear_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingFor
 async fn pitfall_54_at_a_stop_the_last_answers_leave_and_then_it_is_said_that_there_are_no_more() {
     let limits = Limits::default();
     let (handle, mut mailbox) = scripted_node::handle(limits);
-    let (mut client, _lane, stop, server) = open_for(handle, limits).await;
+    let (mut client, _lane, stop, server) = open_for(handle).await;
     let (requests, queue) = mpsc::channel(4);
     requests.send(forward(1)).await.unwrap();
     requests.send(forward(2)).await.unwrap();
@@ -288,7 +286,7 @@ async fn pitfall_54_at_a_stop_the_last_answers_leave_and_then_it_is_said_that_th
 async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
     let limits = Limits::default();
     let (handle, mut mailbox) = scripted_node::handle(limits);
-    let (mut client, _lane, _stop, _server) = open_for(handle, limits).await;
+    let (mut client, _lane, _stop, _server) = open_for(handle).await;
     let (requests, queue) = mpsc::channel(4);
     requests.send(forward(1)).await.unwrap();
     let mut answers = client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner();

@@ -7,6 +7,8 @@ use std::time::Duration;
 use axum::http;
 use lograft_client::{Client, Options};
 use lograft_node::limits::{KIB, Limits, MIB};
+use lograft_service::Reason;
+use lograft_service::admission::MAX_EXECUTING;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -19,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::Timeouts;
-use crate::budget::WORKING;
+use crate::port::tests::reason;
 use crate::scripted_node::Port;
 use lograft_proto::OUTCOME;
 use lograft_proto::v1;
@@ -151,20 +153,20 @@ async fn a_node_works_on_a_part_of_a_connections_requests_and_the_others_wait() 
     let kv = KvClient::new(port.channel().await);
     port.script.hold();
     let mut calls = JoinSet::new();
-    for _ in 0..2 * WORKING {
+    for _ in 0..2 * MAX_EXECUTING {
         let mut kv = kv.clone();
         calls.spawn(async move { kv.set(set("k", "v")).await });
     }
-    while port.script.seen().len() < WORKING {
+    while port.script.seen().len() < MAX_EXECUTING {
         tokio::task::yield_now().await;
     }
     // Another connection is served meanwhile.
     let mut other = KvClient::new(port.channel().await);
     let beside = tokio::spawn(async move { other.set(set("k", "beside")).await });
-    while port.script.seen().len() == WORKING {
+    while port.script.seen().len() == MAX_EXECUTING {
         tokio::task::yield_now().await;
     }
-    assert_eq!(port.script.seen().len(), WORKING + 1, "no more of the first one");
+    assert_eq!(port.script.seen().len(), MAX_EXECUTING + 1, "no more of the first one");
     port.script.release();
     beside.await.unwrap().unwrap();
     while let Some(call) = calls.join_next().await {
@@ -263,7 +265,7 @@ async fn a_body_that_does_not_arrive_in_time_is_refused() {
     let half = framed(&set("k", "v".repeat(KIB)))[..KIB].to_vec();
     let refused = status(&call(port.channel().await, "Set", half, false).await);
     assert_eq!(refused.code(), Code::DeadlineExceeded, "{refused:?}");
-    assert_eq!(refused.message(), "not applied: the body did not arrive within 100 ms");
+    assert_eq!(reason(&refused), Reason::RequestTimeout);
     assert_eq!(refused.metadata().get(OUTCOME).unwrap(), "not-applied");
     assert!(port.script.seen().is_empty());
 }

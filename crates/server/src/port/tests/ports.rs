@@ -95,18 +95,9 @@ async fn an_unknown_service_or_method_is_unimplemented() {
 
 #[tokio::test]
 async fn observers_need_no_user_and_see_no_key() {
-    let (api, script) = crate::scripted_node::api(Limits::default());
-    let role = lograft_kv::Role { operator: true, ..Default::default() };
-    let root = || "root".to_owned();
-    for change in [
-        AccessChange::SetRole { name: root(), role },
-        AccessChange::SetUser { name: root(), roles: [root()].into() },
-        AccessChange::Enable,
-    ] {
-        api.handle().request(ClientRequest::Write(Command::Access(change)), None).await.unwrap();
-    }
-    let clients = Port::open_api((api.clone(), script.clone())).await;
-    let observers = Port::open_for_observers((api, script)).await;
+    let (clients, _) = port().await;
+    enable_auth(&clients).await;
+    let observers = clients.open_for_observers().await;
     let get =
         |path: &str| format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").into_bytes();
     for path in ["/metrics", "/v1/status"] {
@@ -127,7 +118,7 @@ async fn observers_need_no_user_and_see_no_key() {
 
 #[tokio::test]
 async fn two_addresses_cannot_keep_probes_out() {
-    let port = Port::open_for_observers(crate::scripted_node::api(Limits::default())).await;
+    let port = port().await.0.open_for_observers().await;
     let mut held = Vec::new();
     for from in ["127.0.0.2:0", "127.0.0.3:0"] {
         for _ in 0..300 {
@@ -145,7 +136,7 @@ async fn the_peer_port_says_that_it_is_not_for_clients() {
     let port = Port::open_peers(Limits::default()).await;
     let mut kv = KvClient::new(port.channel().await);
     let refused = kv.set(set("k", "v")).await.unwrap_err();
-    let message = "no service for /lograft.v1.Kv/Set on this port: it is for peers";
+    let message = "no service for \"/lograft.v1.Kv/Set\" on this port: it is for peers";
     assert_eq!((refused.code(), refused.message()), (Code::Unimplemented, message));
     let answer = http1(&port, b"GET /v1/kv/k HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 404 ") && answer.contains("it is for peers"), "{answer}");

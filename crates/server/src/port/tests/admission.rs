@@ -1,0 +1,305 @@
+//! What a request may reserve, and what it is refused before it takes memory.
+
+use std::io::Write;
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use lograft_node::limits::KIB;
+use lograft_proto::CLUSTER_ID;
+use tokio::task::JoinSet;
+
+use super::endings::{patient_limits, patient_timeouts, released};
+use super::wire::{Http2Connection, PROTOCOLS, Protocol, RawRequest, framed, store, until};
+use super::*;
+use crate::port::connection::Timeouts;
+
+fn writes(port: &Port) -> usize {
+    port.script.seen().iter().filter(|(request, _)| matches!(request, ClientRequest::Write(_))).count()
+}
+
+#[tokio::test]
+async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from_users() {
+    // Users have less memory than the unauthenticated requests take.
+    let limits = Limits { max_pending_bytes: 2 * MIB, max_pending_requests: 64, ..patient_limits() };
+    let port = Port::open_with(limits, 99, patient_timeouts()).await;
+    let secret = enable_auth(&port).await;
+    let request = RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(48 * KIB));
+    let (mut connections, mut responses) = (Vec::new(), JoinSet::new());
+    for _ in 0..4 {
+        let mut connection = Http2Connection::open(port.address).await;
+        for _ in 0..100 {
+            let (response, body) = connection.begin(&request).await;
+            responses.spawn(async move { (response.await, body) });
+        }
+        connections.push(connection);
+    }
+    // No body is sent, so only refusals arrive. At most 292 of these requests fit into 16 MiB.
+    for _ in 0..100 {
+        let response = responses.join_next().await.unwrap().unwrap().0.unwrap();
+        assert_eq!(reason(&Status::from_header_map(response.headers()).unwrap()), Reason::Overloaded);
+    }
+    assert!((15 * MIB..=16 * MIB).contains(&port.reserved_bytes()), "{}", port.reserved_bytes());
+    for protocol in PROTOCOLS {
+        let mut exchange = RawRequest::set(protocol, MIB).token(&secret).send(&port).await;
+        assert_eq!(exchange.read().await.unwrap().reason, None, "{protocol:?}");
+    }
+    drop((connections, responses));
+    released(&port).await;
+}
+
+/// The body may repeat a write that was applied while the client's token was valid.
+#[tokio::test]
+async fn the_large_body_of_an_unauthenticated_client_is_refused_undecoded() {
+    let (port, _) = port().await;
+    enable_auth(&port).await;
+    let garbage = vec![0xff; MIB];
+    for request in [
+        RawRequest::grpc("Kv/Txn", framed(false, &garbage)),
+        RawRequest::http(Protocol::Http1, "POST", "/v1/txn", garbage.clone()),
+        RawRequest::http(Protocol::Http2, "POST", "/v1/txn", garbage.clone()),
+        compressed("Kv/Txn", &gzip(&garbage)),
+    ] {
+        let response = request.send(&port).await.read().await.unwrap();
+        assert_eq!(
+            (response.reason, response.outcome.as_deref()),
+            (Some(Reason::Unauthenticated), Some("unknown"))
+        );
+    }
+    released(&port).await;
+}
+
+fn for_another_cluster() -> RawRequest {
+    RawRequest::list(Protocol::Http2).header(CLUSTER_ID, "8")
+}
+
+#[tokio::test]
+async fn unread_refusals_of_requests_that_were_not_admitted_are_bounded() {
+    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let mut connection = Http2Connection::open(port.address).await;
+    let (mut unread, mut complete) = (Vec::new(), 0);
+    while complete < 10 {
+        let (response, mut body) = connection.begin(&for_another_cluster()).await;
+        let _ = body.send_data(Bytes::new(), true);
+        let response = response.await.unwrap();
+        assert_eq!(response.status(), http::StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.headers()[OUTCOME], "not-applied");
+        if response.body().is_end_stream() {
+            complete += 1;
+        } else {
+            unread.push(response);
+        }
+        assert!(unread.len() <= 512, "the server keeps a body for every refusal");
+    }
+    assert!(!unread.is_empty(), "the first refusals have a body");
+    assert_eq!((port.reserved_bytes(), port.script.seen().len()), (0, 0));
+}
+
+#[tokio::test]
+async fn an_unread_refusal_of_a_request_that_was_not_admitted_has_a_time_limit() {
+    let hour = Duration::from_secs(3600);
+    let timeouts = Timeouts { unread: Duration::from_millis(100), idle: hour, ..Timeouts::default() };
+    let port = Port::open_with(patient_limits(), 9, timeouts).await;
+    let mut connection = Http2Connection::open(port.address).await;
+    let _unread = connection.begin(&for_another_cluster()).await;
+    connection.closed().await;
+}
+
+/// Updates the key `k` if it has a revision that it never has, or else gets it.
+fn update_or_get() -> v1::TxnRequest {
+    let operation = |op| vec![v1::Op { op: Some(op) }];
+    let operand = Some(v1::compare::Operand::ModRevision(1_000_000));
+    let mut compare = v1::Compare { key: "k".to_owned(), operand, ..Default::default() };
+    compare.set_result(v1::compare::Result::Equal);
+    v1::TxnRequest {
+        compare: vec![compare],
+        success: operation(v1::op::Op::Set(set("k", "v"))),
+        failure: operation(v1::op::Op::Get(get("k"))),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn transactions_with_else_get_run_as_concurrently_as_sets() {
+    let port = Port::open(patient_limits()).await;
+    store(&port, "k", vec![b'v'; KIB]).await;
+    port.script.clear_seen();
+    port.script.hold_writes();
+    let kv = KvClient::new(port.channel().await);
+    let mut calls = JoinSet::new();
+    for _ in 0..200 {
+        let mut kv = kv.clone();
+        calls.spawn(async move { kv.txn(update_or_get()).await });
+    }
+    until("the node has all of them", || writes(&port) == 200).await;
+    port.script.release();
+    for response in calls.join_all().await {
+        assert!(!response.unwrap().into_inner().succeeded);
+    }
+    released(&port).await;
+}
+
+#[tokio::test]
+async fn a_value_that_grew_after_the_estimate_is_counted_and_returned() {
+    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    port.script.hold_writes();
+    let mut grow = RawRequest::set(Protocol::Grpc, MIB).send(&port).await;
+    until("the node has the Set", || writes(&port) == 1).await;
+    let mut txn =
+        RawRequest::grpc("Kv/Txn", framed(false, &update_or_get().encode_to_vec())).send(&port).await;
+    until("the node has the transaction", || writes(&port) == 2).await;
+    port.script.release();
+    assert_eq!(grow.read().await.unwrap().reason, None);
+    txn.read_head().await.unwrap();
+    until("only the value is counted", || (MIB..MIB + 64 * KIB).contains(&port.reserved_bytes())).await;
+    let response = txn.read().await.unwrap();
+    assert!(response.reason.is_none() && response.body_bytes > MIB, "{response:?}");
+    released(&port).await;
+}
+
+fn gzip(message: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(message).unwrap();
+    encoder.finish().unwrap()
+}
+
+/// Replaces the uncompressed size in the trailer.
+fn claiming(size_bytes: u32, mut gzip: Vec<u8>) -> Vec<u8> {
+    *gzip.last_chunk_mut().unwrap() = size_bytes.to_le_bytes();
+    gzip
+}
+
+fn compressed(method: &str, gzip: &[u8]) -> RawRequest {
+    RawRequest::grpc(method, framed(true, gzip)).header("grpc-encoding", "gzip")
+}
+
+#[tokio::test]
+async fn a_gzip_request_is_served_and_counts_with_its_uncompressed_size() {
+    let port = Port::open(patient_limits()).await;
+    for value in ["v".to_owned(), "v".repeat(MIB)] {
+        port.script.clear_seen();
+        port.script.hold();
+        let mut exchange = compressed("Kv/Set", &gzip(&set("k", &value).encode_to_vec())).send(&port).await;
+        until("the node has the write", || writes(&port) == 1).await;
+        assert!(port.reserved_bytes() > value.len());
+        port.script.release();
+        assert_eq!(exchange.read().await.unwrap().reason, None);
+        let stored =
+            KvClient::new(port.channel().await).get(get("k")).await.unwrap().into_inner().kv.unwrap();
+        assert!(stored.value == value);
+    }
+    released(&port).await;
+}
+
+#[tokio::test]
+async fn the_size_limit_and_the_decode_guard_apply_after_decompression() {
+    let (port, _) = port().await;
+    let too_large = gzip(&set_of_wire_size(Limits::default().max_request_bytes + 1).encode_to_vec());
+    let fits = gzip(&set("k", "v".repeat(MIB)).encode_to_vec());
+    // Without the guard, this is decoded and has too many operations.
+    let operation = v1::Op { op: Some(v1::op::Op::Get(get("k"))) };
+    let many =
+        gzip(&v1::TxnRequest { success: vec![operation; 20_000], ..Default::default() }.encode_to_vec());
+    for (case, request, reason) in [
+        ("too large", compressed("Kv/Set", &too_large), Reason::RequestTooLarge),
+        ("too many fields", compressed("Kv/Txn", &many), Reason::InvalidRequest),
+        (
+            "too large, claims less",
+            compressed("Kv/Set", &claiming(10, too_large.clone())),
+            Reason::InvalidRequest,
+        ),
+        ("fits, claims less", compressed("Kv/Set", &claiming(10, fits.clone())), Reason::InvalidRequest),
+        (
+            "fits, claims more",
+            compressed("Kv/Set", &claiming(u32::MAX, fits.clone())),
+            Reason::RequestTooLarge,
+        ),
+        (
+            "a small second member",
+            compressed("Kv/Set", &[too_large, gzip(b"")].concat()),
+            Reason::InvalidRequest,
+        ),
+        ("not gzip", compressed("Kv/Set", &[0; 32]), Reason::InvalidRequest),
+        ("no encoding", RawRequest::grpc("Kv/Set", framed(true, &fits)), Reason::InvalidRequest),
+    ] {
+        let response = request.send(&port).await.read().await.unwrap();
+        assert_eq!(
+            (response.reason, response.outcome.as_deref()),
+            (Some(reason), Some("not-applied")),
+            "{case}"
+        );
+    }
+    assert_eq!(port.script.seen(), []);
+    released(&port).await;
+}
+
+#[tokio::test]
+async fn a_call_has_exactly_one_whole_message() {
+    let (port, _) = port().await;
+    let whole = RawRequest::set(Protocol::Grpc, 1).body;
+    for body in [whole.repeat(2), [&whole[..], &[0]].concat(), whole[..whole.len() - 1].to_vec(), Vec::new()]
+    {
+        let response = RawRequest::grpc("Kv/Set", body.clone()).send(&port).await.read().await.unwrap();
+        assert_eq!(response.reason, Some(Reason::InvalidRequest), "{body:?}");
+    }
+    assert_eq!(port.script.seen(), []);
+    let mut in_pieces = RawRequest::grpc("Kv/Set", whole.clone()).begin(&port).await;
+    for _ in &whole {
+        in_pieces.send_part(1).await;
+    }
+    in_pieces.send_rest().await;
+    assert_eq!(in_pieces.read().await.unwrap().reason, None);
+}
+
+#[tokio::test]
+async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
+    let port = Port::open(patient_limits()).await;
+    for protocol in PROTOCOLS {
+        let mut exchange = RawRequest::set(protocol, MIB).begin(&port).await;
+        exchange.send_part(64 * KIB).await;
+        until("the part is counted", || port.reserved_bytes() >= 64 * KIB).await;
+        assert!(port.reserved_bytes() < 128 * KIB, "{protocol:?}: {}", port.reserved_bytes());
+        drop(exchange);
+        released(&port).await;
+    }
+}
+
+#[tokio::test]
+async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
+    /// Half of a user's memory for streams.
+    const MAX_QUEUED_BYTES: usize = 96 * MIB;
+    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let mut connection = Http2Connection::open(port.address).await;
+    let (response, mut body) = connection.begin(&RawRequest::grpc("Lease/KeepAlive", Vec::new())).await;
+    let response = response.await.unwrap();
+    // An unknown field pads each message, so that there are few of them.
+    let message =
+        [&v1::KeepAliveRequest { id: 7 }.encode_to_vec()[..], &[0x7a, 0xa0, 0x1f], &[0; 4000]].concat();
+    let burst = Bytes::from(framed(false, &message).repeat(64));
+    port.script.hold();
+    let mut sent_bytes = 0;
+    while port.reserved_bytes() < MAX_QUEUED_BYTES - 32 * KIB {
+        body.send_data(burst.clone(), false).unwrap();
+        sent_bytes += burst.len();
+        let expected_bytes = sent_bytes.saturating_sub(MIB).min(MAX_QUEUED_BYTES - 32 * KIB);
+        until("what was sent is counted", || port.reserved_bytes() >= expected_bytes).await;
+    }
+    for _ in 0..4 {
+        let _ = body.send_data(burst.clone(), false);
+    }
+    // The round trips let the rest arrive while the queue is full.
+    for _ in 0..64 {
+        let livez = RawRequest::http(Protocol::Http2, "GET", "/livez", Vec::new());
+        connection.begin(&livez).await.0.await.unwrap();
+    }
+    assert!(port.reserved_bytes() <= MAX_QUEUED_BYTES + MIB, "{}", port.reserved_bytes());
+    port.script.release();
+    connection.open_window();
+    let mut response = response.into_body();
+    while let Some(data) = response.data().await {
+        let _ = response.flow_control().release_capacity(data.unwrap().len());
+    }
+    let trailers = response.trailers().await.unwrap().expect("a status");
+    assert_eq!(reason(&Status::from_header_map(&trailers).unwrap()), Reason::Overloaded);
+    released(&port).await;
+}
