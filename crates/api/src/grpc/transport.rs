@@ -24,7 +24,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
 use tonic::codegen::Service;
 use tonic::server::Grpc;
-use tonic::{Status, Streaming};
+use tonic::{Code, Status, Streaming};
 
 use super::{Kind, Method, SizeLimit, deadline, error_response};
 use crate::call::{Admit, Call};
@@ -73,7 +73,7 @@ impl Incoming {
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
             let handler = Handler { call: Some(call), handler };
-            Ok(grpc(method, max_bytes).unary(handler, request).await.map(Body::new))
+            with_reason(grpc(method, max_bytes).unary(handler, request).await)
         })
     }
 
@@ -93,7 +93,7 @@ impl Incoming {
                 call: Some(call),
                 handler: move |call, request| handler(call, request).map(to_wire),
             };
-            Ok(grpc(method, max_bytes).server_streaming(handler, request).await.map(Body::new))
+            with_reason(grpc(method, max_bytes).server_streaming(handler, request).await)
         })
     }
 
@@ -158,6 +158,17 @@ async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<
     let response: Result<_, Infallible> = call.front_end.standard_services.clone().call(request).await;
     let Ok(response) = response;
     response.map(Body::new)
+}
+
+/// Replaces an error of tonic's own, which has no reason or outcome: it could not decompress the request.
+fn with_reason(response: Response<tonic::body::Body>) -> Result<Response<Body>, Error> {
+    match Status::from_header_map(response.headers()) {
+        // The protocol prescribes the response to an unsupported encoding.
+        Some(status) if status.details().is_empty() && status.code() != Code::Unimplemented => {
+            Err(from_status(&status))
+        }
+        Some(_) | None => Ok(response.map(Body::new)),
+    }
 }
 
 fn to_wire<T: 'static>(
