@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
+use tonic::{Code, Status};
 
 use crate::peer::MAX_UNAUTHENTICATED_BYTES;
 use crate::peer::join::NewcomerService;
@@ -66,12 +67,28 @@ where
 fn for_peers(services: tonic::service::Routes) -> Routes {
     // tonic takes any content type, and a browser sends some of them across sites without asking.
     let only_grpc = async |request: Request, next: Next| match is_grpc(&request) {
-        true => next.run(request).await,
+        true => {
+            let uri = request.uri().clone();
+            with_reason(uri.path(), next.run(request).await)
+        }
         false => not_for_peers(request).await,
     };
     Routes::Router(
         services.into_axum_router().fallback(not_for_peers).layer(from_fn(only_grpc)).with_state(()),
     )
+}
+
+/// Replaces tonic's own errors for a message over the size limit and for an unknown method with those of the client port.
+fn with_reason(path: &str, response: Response) -> Response {
+    let Some(status) = Status::from_header_map(response.headers()) else { return response };
+    let error = match status.code() {
+        Code::OutOfRange => Error::rejected(Reason::RequestTooLarge, status.message()),
+        Code::Unimplemented if status.message().is_empty() => {
+            Error::new(Reason::UnknownMethod, format!("no method {} on this port", quote(path)))
+        }
+        _ => return response,
+    };
+    lograft_api::grpc::error_response(&error)
 }
 
 async fn not_for_peers(request: Request) -> Response {
