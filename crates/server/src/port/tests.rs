@@ -60,6 +60,11 @@ pub(super) fn reason(status: &Status) -> Reason {
     Reason::from_name(&info.reason).expect("a known reason")
 }
 
+/// How many writes have reached the node.
+pub(super) fn writes(port: &Port) -> usize {
+    port.script.seen().iter().filter(|(request, _)| matches!(request, ClientRequest::Write(_))).count()
+}
+
 async fn change_auth(port: &Port, change: AccessChange) {
     let mut command = Command::Access(change);
     if port.handle.feed().guard().is_some() {

@@ -92,10 +92,9 @@ impl Port {
     /// Opens this node's port for observers, for as many connections as 1024 file descriptors allow.
     pub(crate) async fn open_for_observers(&self) -> Self {
         let connections = ConnectionLimits::of(1024, None, true).clients;
-        Self::open_api(config(self.handle.clone()), self.script.clone(), ANY_ADDRESS, |routes| {
-            port::Port::new(Audience::Observers, routes, connections, GRACE)
-        })
-        .await
+        let routes = Routes::Api(self.front_end.clone().expect("a client port"));
+        let port = port::Port::new(Audience::Observers, routes, connections, GRACE);
+        Self::serve(self.handle.clone(), self.script.clone(), self.front_end.clone(), port, ANY_ADDRESS).await
     }
 
     /// A peer port whose peer service answers no request.

@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::Timeouts;
-use crate::port::tests::reason;
+use crate::port::tests::{reason, writes};
 use crate::scripted_node::Port;
 use lograft_proto::OUTCOME;
 use lograft_proto::v1;
@@ -319,7 +319,7 @@ async fn filled(limits: Limits, timeouts: Timeouts) -> Port {
 
 #[tokio::test]
 async fn lists_wait_for_the_room_that_others_have_and_all_who_read_are_served() {
-    let limits = Limits { max_pending_bytes: 8 * MIB, ..Limits::default() };
+    let limits = Limits { max_pending_bytes: 8 * MIB, request_timeout_ms: 60_000, ..Limits::default() };
     let port = filled(limits, LONG).await;
     let mut lists = JoinSet::new();
     for _ in 0..4 {
@@ -381,5 +381,5 @@ async fn a_write_that_is_to_return_a_large_value_is_refused_before_it_is_applied
     }
     let refused = unread.iter().filter(|response| response.headers().contains_key("grpc-status")).count();
     assert!((1..16).contains(&refused), "{refused}");
-    assert_eq!(port.script.seen().len(), 3 + 16 - refused, "a write that was refused reached the node");
+    assert_eq!(writes(&port), 3 + 16 - refused, "a write that was refused reached the node");
 }

@@ -14,10 +14,6 @@ use super::wire::{Http2Connection, PROTOCOLS, Protocol, RawRequest, framed, stor
 use super::*;
 use crate::port::connection::Timeouts;
 
-fn writes(port: &Port) -> usize {
-    port.script.seen().iter().filter(|(request, _)| matches!(request, ClientRequest::Write(_))).count()
-}
-
 #[tokio::test]
 async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from_users() {
     // Users have less memory than the unauthenticated requests take.

@@ -24,11 +24,11 @@ pub(super) enum Protocol {
 
 pub(super) const PROTOCOLS: [Protocol; 3] = [Protocol::Grpc, Protocol::Http1, Protocol::Http2];
 
-/// Waits until `condition` holds.
+/// Polls until `condition` holds.
 pub(super) async fn until(what: &str, condition: impl Fn() -> bool) {
     let poll = async {
         while !condition() {
-            tokio::task::yield_now().await;
+            tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out until {what}"));
@@ -101,7 +101,7 @@ impl RawRequest {
     pub(super) async fn begin(self, port: &Port) -> Exchange {
         let transport = if self.protocol == Protocol::Http1 {
             let socket = TcpSocket::new_v4().unwrap();
-            socket.set_recv_buffer_size(64 << 10).unwrap();
+            socket.set_recv_buffer_size(256 << 10).unwrap();
             let mut stream = socket.connect(port.address).await.unwrap();
             let (method, path) = (&self.head.method, self.head.uri.path_and_query().unwrap());
             let mut head = format!(
