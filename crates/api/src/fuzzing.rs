@@ -1,21 +1,68 @@
 //! For `proof/fuzz`: any message from a client.
 
-use lograft_kv::Command;
+use lograft_actor::testing::{Script, node};
+use lograft_kv::{AccessChange, Command};
 use lograft_node::ClientRequest;
-use lograft_node::limits::KIB;
+use lograft_node::limits::{KIB, Limits};
 use lograft_proto::v1;
+use lograft_service::validate::{MAX_MEMBER_CHANGES, MAX_OPERATIONS, MAX_REQUEST_ID_BYTES};
+use lograft_service::{Error, Remote};
+use lograft_types::{HttpUrl, MAX_LEASE_NAME_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES, MemberChange};
+use tokio::runtime::{Builder, Runtime};
+use tonic::Code;
 
-use super::txn::{MAX_OPERATIONS, txn_request};
-use super::{check, keys};
-use crate::fuzzing::LIMITS;
+use crate::call::Call;
+use crate::error::code;
+use crate::{Session, testing};
+
+/// Small, so that short inputs can break them.
+fn limits() -> Limits {
+    Limits {
+        max_key_bytes: 12,
+        max_value_bytes: 20,
+        max_list_keys: 10,
+        max_list_bytes: 100,
+        ..Limits::default()
+    }
+}
+
+/// Runs `play` with a connection to a new scripted node.
+pub(crate) fn run<T>(limits: Limits, play: impl AsyncFnOnce(&Session, &Script) -> T) -> T {
+    thread_local! {
+        static RUNTIME: Runtime = Builder::new_current_thread().enable_time().build().expect("a runtime for one thread");
+    }
+    let play = async {
+        let (handle, script) = node(limits);
+        let remote = Remote { is_private: true, ..Remote::default() };
+        let session = testing::front_end(testing::config(handle)).connect(remote);
+        let result = play(&session, &script).await;
+        // The scripted node exits with its last handle, so that nothing of this input is left for the next one.
+        drop(session);
+        tokio::task::yield_now().await;
+        result
+    };
+    RUNTIME.with(|runtime| runtime.block_on(play))
+}
+
+/// Makes a call. Returns the last request that reached the node, or `None` if the call was rejected before that.
+fn submit<T>(method: impl AsyncFnOnce(Call) -> Result<T, Error>) -> Option<ClientRequest> {
+    run(limits(), async |session, script| {
+        let call = testing::call(session, None, None, false).await.expect("an idle node admits a request");
+        let (error, mut seen) = (method(call).await.err(), script.seen());
+        seen.iter().for_each(|(request, _)| keeps_to(request, &limits()));
+        assert!(
+            error.as_ref().is_none_or(|error| !error.message().is_empty() && !error.message().contains('\n'))
+        );
+        let is_invalid = error.as_ref().is_some_and(|error| code(error) == Code::InvalidArgument);
+        assert_eq!(seen.is_empty(), is_invalid, "{error:?}");
+        seen.pop().map(|(request, _)| request)
+    })
+}
 
 /// Checks that a client's request is accepted if and only if it is within the limits.
-fn taken(request: Result<ClientRequest, check::Invalid>, keeps_to_limits: bool) -> Option<ClientRequest> {
-    assert_eq!(request.is_ok(), keeps_to_limits, "{request:?}");
-    if let Err(invalid) = &request {
-        assert!(!invalid.to_string().contains('\n'));
-    }
-    request.ok()
+fn taken(request: Option<ClientRequest>, keeps_to_limits: bool) -> Option<ClientRequest> {
+    assert_eq!(request.is_some(), keeps_to_limits, "{request:?}");
+    request
 }
 
 /// The bytes of a field that may be text or bytes, if they are given only once and are not longer than `most`.
@@ -25,27 +72,29 @@ fn one_of<'a>(text: &'a str, bytes: &'a [u8], most: usize) -> Option<&'a [u8]> {
 }
 
 fn key_of<'a>(text: &'a str, bytes: &'a [u8]) -> Option<&'a [u8]> {
-    one_of(text, bytes, LIMITS.max_key_bytes).filter(|key| !key.is_empty())
+    one_of(text, bytes, limits().max_key_bytes).filter(|key| !key.is_empty())
 }
 
-pub(crate) fn get(get: v1::GetRequest) -> &'static str {
+/// Checks any Get.
+pub fn get(get: v1::GetRequest) -> &'static str {
     let key = key_of(&get.key, &get.key_bytes);
-    let Some(request) = taken(keys::get_request(get.clone(), &LIMITS), key.is_some()) else {
+    let Some(request) = taken(submit(async |call| call.get(get.clone()).await), key.is_some()) else {
         return "refused";
     };
     assert_eq!(Some(request.size_bytes()), key.map(<[u8]>::len));
     "get"
 }
 
-pub(crate) fn set(set: v1::SetRequest) -> &'static str {
+/// Checks any Set.
+pub fn set(set: v1::SetRequest) -> &'static str {
     let v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, .. } = set.clone();
     let plain = v1::SetRequest { key, key_bytes, value, value_bytes, if_mod_revision, ..Default::default() };
     if set != plain {
-        return write(keys::set_request(set, &LIMITS));
+        return write(submit(async |call| call.set(set).await));
     }
     let key = key_of(&set.key, &set.key_bytes);
-    let value = one_of(&set.value, &set.value_bytes, LIMITS.max_value_bytes);
-    let request = taken(keys::set_request(plain, &LIMITS), key.is_some() && value.is_some());
+    let value = one_of(&set.value, &set.value_bytes, limits().max_value_bytes);
+    let request = taken(submit(async |call| call.set(plain).await), key.is_some() && value.is_some());
     let (Some(ClientRequest::Write(command)), Some(key), Some(value)) = (request, key, value) else {
         return "refused";
     };
@@ -56,14 +105,16 @@ pub(crate) fn set(set: v1::SetRequest) -> &'static str {
     "set"
 }
 
-pub(crate) fn delete(delete: v1::DeleteRequest) -> &'static str {
+/// Checks any Delete.
+pub fn delete(delete: v1::DeleteRequest) -> &'static str {
     let v1::DeleteRequest { key, key_bytes, if_mod_revision, .. } = delete.clone();
     let plain = v1::DeleteRequest { key, key_bytes, if_mod_revision, ..Default::default() };
     if delete != plain {
-        return write(keys::delete_request(delete, &LIMITS));
+        return write(submit(async |call| call.delete(delete).await));
     }
     let fits = key_of(&plain.key, &plain.key_bytes).is_some();
-    let Some(ClientRequest::Write(command)) = taken(keys::delete_request(plain, &LIMITS), fits) else {
+    let Some(ClientRequest::Write(command)) = taken(submit(async |call| call.delete(plain).await), fits)
+    else {
         return "refused";
     };
     assert_eq!(Command::decode(&command.encode()), Ok(command));
@@ -71,19 +122,16 @@ pub(crate) fn delete(delete: v1::DeleteRequest) -> &'static str {
 }
 
 /// Checks a write that asks for more than a key's value to be changed.
-fn write(request: Result<ClientRequest, check::Invalid>) -> &'static str {
+fn write(request: Option<ClientRequest>) -> &'static str {
     match request {
-        Ok(ClientRequest::Write(command)) => {
+        Some(ClientRequest::Write(command)) => {
             let encoded = command.encode();
             assert!(encoded.len() <= largest_encoded(command.size_bytes(), 1), "{} bytes", encoded.len());
             assert_eq!(Command::decode(&encoded), Ok(command));
             "write"
         }
-        Ok(other) => panic!("a write is a write: {other:?}"),
-        Err(invalid) => {
-            assert!(!invalid.to_string().contains('\n'));
-            "refused"
-        }
+        Some(other) => panic!("a write is a write: {other:?}"),
+        None => "refused",
     }
 }
 
@@ -93,37 +141,106 @@ const fn largest_encoded(bytes: usize, operations: usize) -> usize {
     bytes * 4 / 3 + operations * 512 + KIB
 }
 
-pub(crate) fn list(list: v1::ListRequest) -> &'static str {
-    let fits = |text: &str, bytes: &[u8]| one_of(text, bytes, LIMITS.max_key_bytes).is_some();
+/// Checks any List.
+pub fn list(list: v1::ListRequest) -> &'static str {
+    let fits = |text: &str, bytes: &[u8]| one_of(text, bytes, limits().max_key_bytes).is_some();
     let has_start = !(list.start_after.is_empty() && list.start_after_bytes.is_empty());
     let fits = fits(&list.prefix, &list.prefix_bytes)
         && fits(&list.start_after, &list.start_after_bytes)
         && fits(&list.start, &list.start_bytes)
         && fits(&list.end, &list.end_bytes)
-        && list.limit <= LIMITS.max_list_keys
+        && list.limit <= limits().max_list_keys
         && (0..4).contains(&list.sort)
         && (list.sort == 0 || !has_start);
-    let selection = keys::selection(list, &LIMITS);
-    assert_eq!(selection.is_ok(), fits, "{selection:?}");
-    let Ok(selection) = selection else { return "refused" };
-    let limit = selection.limit;
-    assert!((1..=LIMITS.max_list_keys).contains(&limit), "a page has a limit: {limit}");
-    "list"
+    taken(submit(async |call| call.list(list).await), fits).map_or("refused", |_| "list")
 }
 
-pub(crate) fn txn(message: v1::TxnRequest) -> &'static str {
-    match txn_request(message, &LIMITS) {
-        Ok((txn, once, _)) => {
-            let (is_write, bytes) = (txn.is_write(), txn.size_bytes());
-            let command = keys::marked(Command::Txn(txn), once);
+/// Checks any transaction.
+pub fn txn(message: v1::TxnRequest) -> &'static str {
+    match submit(async |call| call.txn(message).await) {
+        Some(ClientRequest::Write(command)) => {
             let encoded = command.encode();
+            assert!(
+                encoded.len() <= largest_encoded(command.size_bytes(), MAX_OPERATIONS),
+                "{} bytes",
+                encoded.len()
+            );
             assert_eq!(Command::decode(&encoded), Ok(command));
-            assert!(encoded.len() <= largest_encoded(bytes, MAX_OPERATIONS), "{} bytes", encoded.len());
-            if is_write { "txn" } else { "read" }
+            "txn"
         }
-        Err(invalid) => {
-            assert!(!invalid.to_string().is_empty());
-            "refused"
+        Some(_) => "read",
+        None => "refused",
+    }
+}
+
+/// Checks that a request that reaches the node is within the limits.
+pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
+    match asked {
+        ClientRequest::Write(Command::Once(once, command)) => {
+            assert!((1..=MAX_REQUEST_ID_BYTES).contains(&once.id.len()));
+            keeps_to(&ClientRequest::Write((**command).clone()), limits);
         }
+        ClientRequest::Write(Command::By(signer, command)) => {
+            assert!((1..=MAX_NAME_BYTES).contains(&signer.user().len()));
+            keeps_to(&ClientRequest::Write((**command).clone()), limits);
+        }
+        ClientRequest::Write(Command::Access(change)) => {
+            if let AccessChange::SetRole { name, .. } | AccessChange::SetUser { name, .. } = change {
+                assert!((1..=MAX_NAME_BYTES).contains(&name.len()), "{name:?}");
+            }
+            if let AccessChange::SetRole { role, .. } = change {
+                assert!(role.keys.iter().all(|right| right.prefix.len() <= limits.max_key_bytes));
+            }
+        }
+        ClientRequest::Write(Command::Grant { lease, ttl_ms, label }) => {
+            assert!(lease.get() > 0 && (1..=limits.max_lease_ttl_ms).contains(ttl_ms));
+            assert!(label.as_ref().is_none_or(|label| label.name.len() <= MAX_LEASE_NAME_BYTES));
+        }
+        ClientRequest::Write(Command::Revoke { lease, granted }) => {
+            assert!(lease.get() > 0 && granted.is_none());
+        }
+        ClientRequest::Write(Command::Txn(txn)) => {
+            assert_eq!(txn.check(), Ok(()), "no key may change twice");
+        }
+        ClientRequest::Write(command) => {
+            let key = command.single_key().expect("leaders propose all other commands, no client does");
+            assert!((1..=limits.max_key_bytes).contains(&key.len()), "a key of {} bytes", key.len());
+            let bytes = asked.size_bytes();
+            assert!(bytes - key.len() <= limits.max_value_bytes, "{bytes} bytes");
+        }
+        ClientRequest::Get { key, .. } => assert!((1..=limits.max_key_bytes).contains(&key.len())),
+        ClientRequest::List { selection, .. } => {
+            // The first key after another one is a byte longer.
+            assert!(selection.range.size_bytes() <= 2 * limits.max_key_bytes + 1);
+            assert!((1..=limits.max_list_keys).contains(&selection.limit));
+        }
+        ClientRequest::ChangeMembers(changes) => {
+            assert!((1..=MAX_MEMBER_CHANGES).contains(&changes.len()), "{} changes", changes.len());
+            changes.iter().for_each(can_be_made);
+        }
+        ClientRequest::View { .. }
+        | ClientRequest::Barrier
+        | ClientRequest::WasDone(_)
+        | ClientRequest::Lease { .. }
+        | ClientRequest::HandOver { .. }
+        | ClientRequest::Members
+        | ClientRequest::NewestMembers
+        | ClientRequest::Snapshot
+        | ClientRequest::Export => {}
+    }
+}
+
+/// Checks that a configuration can hold what the change says.
+fn can_be_made(change: &MemberChange) {
+    let (member, peer_urls) = match change {
+        MemberChange::Add { name, peer_urls, .. } => (name, peer_urls.as_slice()),
+        MemberChange::Update { member, peer_urls } => (member, peer_urls.as_slice()),
+        MemberChange::Promote { member } | MemberChange::Remove { member } => (member, &[][..]),
+        MemberChange::Pin { .. } => panic!("only peers pin"),
+    };
+    assert!((1..=MAX_NAME_BYTES).contains(&member.len()) && !member.contains(char::is_control));
+    for url in peer_urls {
+        let parsed = HttpUrl::parse(url).expect("a URL");
+        assert!(url.len() <= MAX_URL_BYTES && parsed.to_string() == *url && !parsed.is_unspecified());
     }
 }

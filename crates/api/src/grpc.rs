@@ -205,5 +205,6 @@ mod tests {
             assert_eq!(row.guard.is_some(), has_lists(&method.input(), 8), "the decode guard of {path}");
         }
         assert_eq!(METHODS.len(), described.len());
+        assert!(pool.get_message_by_name("google.rpc.ErrorInfo").is_some());
     }
 }

@@ -56,13 +56,15 @@
 mod body;
 mod cluster;
 mod condition;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod fuzzing;
 mod keys;
 mod leases;
 mod probes;
 mod query;
 mod respond;
+#[cfg(test)]
+mod tests;
 mod txn;
 mod ui;
 mod watch;

@@ -9,13 +9,15 @@
 mod call;
 mod decode_guard;
 mod error;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, fuzzing, feature = "testing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod grpc;
 pub mod http;
 #[cfg(any(test, fuzzing, feature = "testing"))]
 pub mod testing;
+#[cfg(test)]
+mod tests;
 mod v1;
 
 use std::fmt::Debug;

@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -11,9 +12,12 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::CLUSTER;
 use lograft_node::{Header, MemberStatus};
 use lograft_proto::v1;
-use lograft_service::{Environment, PortStatus, Service, ServiceConfig, Timing};
+use lograft_service::{
+    Environment, Error, MethodPolicy, PortStatus, RequestHead, Service, ServiceConfig, Timing,
+};
 
-use crate::{FrontEnd, PeerStatus};
+use crate::call::Call;
+use crate::{FrontEnd, PeerStatus, Session};
 
 /// The version that a scripted node reports.
 pub const VERSION: &str = "1.2.3";
@@ -57,4 +61,23 @@ pub fn config(handle: NodeHandle) -> ServiceConfig {
 /// The front end of a service with this configuration.
 pub fn front_end(config: ServiceConfig) -> Arc<FrontEnd> {
     FrontEnd::new(Service::new(config), Arc::new(Isolated))
+}
+
+/// Admits a request that has no wire format.
+pub(crate) async fn call(
+    session: &Session,
+    authorization: Option<&str>,
+    timeout: Option<Duration>,
+    is_stream: bool,
+) -> Result<Call, Error> {
+    let head = RequestHead {
+        policy: MethodPolicy { is_public: false, is_stream },
+        line: ("POST", "/test"),
+        authorization: authorization.map(str::as_bytes),
+        size_bytes: 0,
+        timeout,
+        trace: None,
+    };
+    let context = session.front_end.service.admit(&session.connection, head).await?;
+    Ok(Call { front_end: Arc::clone(&session.front_end), context })
 }

@@ -1,45 +1,12 @@
 //! The fuzz targets of the server; [`lograft_fuzzing`] defines what a target is.
 
-use lograft_node::limits::Limits;
+use lograft_api::fuzzing::{delete, get, list, set, txn};
+pub use lograft_api::http::fuzzing::http;
 use prost::Message;
 
-use crate::api::fuzzing::{delete, get, list, set, txn};
-pub use crate::http::fuzzing::http;
 use crate::peer::fuzzing::{
     append, append_response, forward, forward_response, handshake, install_request, install_response,
     request_vote, timeout_now, timeout_now_response, vote_response,
-};
-
-/// Small, so that short inputs can break them.
-pub(crate) const LIMITS: Limits = Limits {
-    max_key_bytes: 12,
-    max_value_bytes: 20,
-    max_request_bytes: 64,
-    max_list_keys: 10,
-    max_list_bytes: 100,
-    max_pending_requests: 8,
-    max_pending_bytes: 1024,
-    request_timeout_ms: 1000,
-    max_lease_ttl_ms: 1000,
-    max_append_bytes: 200,
-    max_append_entries: 8,
-    max_inflight_messages: 4,
-    max_inflight_bytes: 800,
-    max_stream_requests: 8,
-    max_turn_bytes: 1024,
-    entry_cache_bytes: 1024,
-    min_segment_bytes: 1 << 16,
-    max_segment_bytes: 1 << 20,
-    snapshot_count: 8,
-    long_entry_keys: 4,
-    watch_window_bytes: 1 << 20,
-    watch_response_bytes: 1 << 10,
-    max_leases: 200_000,
-    min_snapshot_bytes: 1024,
-    max_log_growth_bytes: 4096,
-    promote_after_ms: 100,
-    deletions_age_ms: 1000,
-    clock_drift_percent: 1,
 };
 
 /// Any message: the first byte selects its type, and the rest is what a peer or a client sent.
@@ -102,10 +69,5 @@ mod corpora {
             "no message",
         ];
         play("wire", super::wire, &reaches);
-    }
-
-    #[test]
-    fn of_http() {
-        play("http", super::http, &["2xx", "304", "400", "404", "405", "412", "413", "503", "no request"]);
     }
 }

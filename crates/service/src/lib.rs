@@ -32,6 +32,8 @@ mod node;
 mod offload;
 mod principal;
 mod stream;
+#[cfg(test)]
+mod tests;
 pub mod validate;
 mod watch;
 mod write;

@@ -8,8 +8,10 @@ use tonic_reflection::server::Builder;
 
 use super::MAX_NAME_REQUEST_BYTES;
 
-pub(super) const DESCRIPTOR_SETS: [&[u8]; 4] = [
+pub(super) const DESCRIPTOR_SETS: [&[u8]; 5] = [
     lograft_proto::DESCRIPTOR_SET,
+    // Lets a tool decode the `google.rpc.ErrorInfo` of an error.
+    tonic_types::pb::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
     tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
     tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,

@@ -16,7 +16,7 @@ use lograft_proto::v1;
 use lograft_proto::v1::list_request::Sort;
 
 /// The part of a path before the key.
-const PREFIX: &str = "/v1/kv/";
+pub(super) const PREFIX: &str = "/v1/kv/";
 
 fn key_and_query(uri: &Uri, known: &[&str]) -> Result<(Bytes, Query), Error> {
     let key = decode("key", uri.path().strip_prefix(PREFIX).unwrap_or_default())?;

@@ -5,32 +5,37 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::header::{ALLOW, CONTENT_TYPE};
 use axum::http::{Request, Response};
-use lograft_node::limits::{Limits, MIB};
+use lograft_actor::testing::Script;
+use lograft_node::limits::MIB;
 use lograft_node::{ClientRequest, Consistency, RequestError};
+use lograft_service::Reason;
 use lograft_types::{LogIndex, MemberChange, NodeId};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 
-use super::dispatch;
 use super::query::{Query, decode};
-use crate::api::Api;
-use crate::scripted_node::{self, Script};
+use crate::Session;
+use crate::tests::Client;
 
 mod conditions;
 mod operators;
+mod quoting;
 mod watch;
 
 struct Edge {
-    api: Api,
+    session: Session,
     script: Script,
 }
 
 impl Edge {
     fn new() -> Self {
-        let (api, script) = scripted_node::api(Limits::default());
-        Self { api, script }
+        Self::connect(&Client::new())
+    }
+
+    fn connect(client: &Client) -> Self {
+        Self { session: client.session(), script: client.script.clone() }
     }
 
     async fn send(&self, method: &str, path: &str, body: impl Into<Body>) -> Answer {
@@ -39,7 +44,7 @@ impl Edge {
     }
 
     async fn request(&self, request: Request<Body>) -> Answer {
-        let (parts, body) = dispatch(self.api.clone(), request).await.into_parts();
+        let (parts, body) = self.session.serve(request).await.response.into_parts();
         let body = axum::body::to_bytes(body, 16 * MIB).await.unwrap();
         let response = Response::from_parts(parts, ());
         Answer { response, body: String::from_utf8(body.into()).unwrap() }
@@ -71,14 +76,24 @@ impl Answer {
     }
 
     #[track_caller]
-    fn assert_error(&self, status: u16, code: &str, message: &str) {
-        assert_eq!(self.status(), status, "{}", self.body);
-        assert_eq!(self.json(), json!({ "code": code, "message": message }));
+    fn assert_reason(&self, status: u16, reason: Reason) {
+        assert_eq!(
+            (self.status(), &self.json()["reason"]),
+            (status, &json!(reason.as_str())),
+            "{}",
+            self.body
+        );
+    }
+
+    #[track_caller]
+    fn assert_error(&self, status: u16, reason: Reason, message: &str) {
+        self.assert_reason(status, reason);
+        assert_eq!(self.json()["message"], message);
     }
 
     #[track_caller]
     fn assert_invalid(&self, message: &str) {
-        self.assert_error(400, "INVALID_ARGUMENT", message);
+        self.assert_error(400, Reason::InvalidRequest, message);
     }
 }
 
@@ -117,7 +132,7 @@ async fn a_value_is_put_got_and_deleted() {
     let again = edge.send("DELETE", "/v1/kv/greeting", "").await;
     assert_eq!(again.json(), json!({ "header": header(3), "deleted": 0 }));
     let missing = edge.get("/v1/kv/greeting").await;
-    missing.assert_error(404, "NOT_FOUND", "there is no such key");
+    missing.assert_reason(404, Reason::KeyNotFound);
     assert_eq!(missing.header("lograft-revision"), "3");
 }
 
@@ -187,6 +202,30 @@ async fn every_key_has_its_place_in_the_path() {
     }
 }
 
+#[tokio::test]
+async fn routes_match_the_raw_path() {
+    let edge = Edge::new();
+    for key in ["a/b", "a//b", "a/b/", "a%252Fb"] {
+        edge.send("PUT", &format!("/v1/kv/{key}"), key).await;
+    }
+    // In a key, `%2F` is decoded once, after routing.
+    for (path, value) in [
+        ("a/b", "a/b"),
+        ("a%2Fb", "a/b"),
+        ("a//b", "a//b"),
+        ("a/%2Fb", "a//b"),
+        ("a/b/", "a/b/"),
+        ("a%252Fb", "a%252Fb"),
+    ] {
+        assert_eq!(edge.get(&format!("/v1/kv/{path}")).await.body, value, "{path}");
+    }
+    for path in
+        ["/v1/kv%2Fa/b", "/v1%2Fkv/a/b", "/v1//kv/a/b", "//v1/kv/a/b", "/v1/x/../kv/a/b", "/v1/%6Bv/a/b"]
+    {
+        edge.get(path).await.assert_reason(404, Reason::NotFound);
+    }
+}
+
 proptest! {
     #[test]
     fn any_text_survives_the_way_through_a_path_and_a_query(text in "\\PC*|(?s).*") {
@@ -214,7 +253,7 @@ async fn keys_and_values_outside_the_limits_are_invalid_with_both_numbers() {
         edge.send(method, "/v1/kv/", "").await.assert_invalid("key is 0 bytes, the minimum is 1");
         let too_long = format!("/v1/kv/{}", "k".repeat(4097));
         let message = "key is 4097 bytes, the limit is 4096 (--max-key-bytes)";
-        edge.send(method, &too_long, "").await.assert_invalid(message);
+        edge.send(method, &too_long, "").await.assert_error(400, Reason::KeyTooLarge, message);
     }
     // With every byte percent-encoded, a key of exactly the limit still fits.
     let longest = format!("/v1/kv/{}", "%6b".repeat(4096));
@@ -222,13 +261,13 @@ async fn keys_and_values_outside_the_limits_are_invalid_with_both_numbers() {
     assert_eq!(edge.get(&longest).await.body.len(), MIB);
     let message = "value is 1048577 bytes, the limit is 1048576 (--max-value-bytes)";
     let too_large = edge.send("PUT", "/v1/kv/k", "v".repeat(MIB + 1)).await;
-    too_large.assert_error(413, "INVALID_ARGUMENT", message);
+    too_large.assert_error(413, Reason::ValueTooLarge, message);
     let declared =
         Request::put("/v1/kv/k").header("content-length", MIB + 1).header("expect", "100-continue");
     let untouched =
         Body::from_stream(futures_util::stream::pending::<Result<bytes::Bytes, std::io::Error>>());
     let at_once = edge.request(declared.body(untouched).unwrap()).await;
-    at_once.assert_error(413, "INVALID_ARGUMENT", message);
+    at_once.assert_error(413, Reason::ValueTooLarge, message);
     assert_eq!(at_once.header("lograft-outcome"), "not-applied");
 }
 
@@ -237,7 +276,7 @@ async fn any_bytes_come_back_as_they_were() {
     let edge = Edge::new();
     assert_eq!(edge.send("PUT", "/v1/kv/a%C3", vec![0, b'\r', 0xff]).await.status(), 200);
     let request = Request::get("/v1/kv/a%C3").body(Body::empty()).unwrap();
-    let got = super::dispatch(edge.api.clone(), request).await;
+    let got = edge.session.serve(request).await.response;
     assert_eq!(got.headers()["content-type"], "application/octet-stream");
     assert_eq!(axum::body::to_bytes(got.into_body(), MIB).await.unwrap(), [0, b'\r', 0xff][..]);
     let list = edge.get("/v1/kv?prefix=a%C3").await.json();
@@ -314,7 +353,7 @@ async fn parameters_are_known_unambiguous_and_of_their_kind() {
     }
     assert_eq!(edge.script.seen(), [], "a refused request reached the node");
     edge.get("/v1/kv/k?serializable").await;
-    let ClientRequest::Get { consistency, .. } = edge.script.seen().remove(0).0 else { panic!() };
+    let ClientRequest::Get { consistency, .. } = edge.script.seen().pop().unwrap().0 else { panic!() };
     assert_eq!(consistency, Consistency::Serializable);
 }
 
@@ -347,6 +386,8 @@ async fn keys_are_listed_in_pages() {
 #[tokio::test]
 async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
     let edge = Edge::new();
+    // The first write waits for the auth state.
+    edge.send("PUT", "/v1/kv/k", "v").await;
     let node = NodeId::new(7);
     let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
     let full_mailbox = RequestError::Overloaded { what: "max-pending-requests", limit: 9 };
@@ -364,7 +405,12 @@ async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
     ] {
         edge.script.fail_with(error.clone());
         let answer = edge.send("PUT", "/v1/kv/k", "v").await;
-        answer.assert_error(status, code, &error.to_string());
+        let reason = lograft_service::Error::from(error.clone()).reason;
+        assert_eq!(answer.status(), status);
+        assert_eq!(
+            answer.json(),
+            json!({ "code": code, "reason": reason.as_str(), "message": error.to_string() })
+        );
         assert_eq!(answer.header("lograft-outcome"), outcome);
     }
 }
@@ -379,7 +425,11 @@ async fn other_methods_and_paths_say_what_is_there() {
         ("/v1/backup", "GET"),
     ] {
         let answer = edge.send("PATCH", path, "").await;
-        answer.assert_error(405, "UNIMPLEMENTED", &format!("PATCH is not allowed here, only {allowed}"));
+        answer.assert_error(
+            405,
+            Reason::UnknownMethod,
+            &format!("PATCH is not allowed here, only {allowed}"),
+        );
         assert_eq!(answer.header(ALLOW.as_str()), allowed);
     }
     let of_key = edge.send("PATCH", "/v1/kv/k", "").await;
@@ -392,6 +442,6 @@ async fn other_methods_and_paths_say_what_is_there() {
         assert_eq!(edge.send(method, path, "").await.status(), 405, "{method} {path} would write a file");
     }
     for path in ["/", "/v1", "/v1/kvs", "/v2/kv/k", "/readyz/"] {
-        edge.get(path).await.assert_error(404, "NOT_FOUND", &format!("no such path: {path}"));
+        edge.get(path).await.assert_reason(404, Reason::NotFound);
     }
 }

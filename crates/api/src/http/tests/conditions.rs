@@ -42,7 +42,7 @@ async fn the_etag_is_the_mod_revision_and_a_condition_of_writes() {
         let answer = edge.with(method, path, &[(name, value)], body).await;
         assert_eq!(edge.value().await, after, "{method} {name}: {value}");
         if status == 412 {
-            answer.assert_error(412, "FAILED_PRECONDITION", &format!("{fails}{message}"));
+            answer.assert_error(412, Reason::ConditionFailed, &format!("{fails}{message}"));
             assert_eq!(answer.header("lograft-outcome"), "not-applied");
         }
         assert_eq!(answer.status(), status, "{method} {name}: {value}: {}", answer.body);
@@ -63,8 +63,7 @@ async fn pitfall_52_a_write_with_an_idempotency_key_can_be_sent_again() {
     assert_eq!((again.json(), again.header("etag")), (first.json(), first.header("etag")));
     assert_eq!(edge.value().await, "2", "it was not applied again");
     let other = edge.with("PUT", "/v1/kv/k", &key, "3").await;
-    assert_eq!(other.status(), 400);
-    assert!(other.body.contains("another request had this request_id"), "{}", other.body);
+    other.assert_reason(400, Reason::RequestIdReused);
     for (method, path, body) in [
         ("PUT", "/v1/kv/k?prev_kv", "4"),
         ("PUT", "/v1/kv/k?if_mod_revision=9", "4"),
@@ -221,7 +220,7 @@ async fn a_condition_that_does_not_hold_is_412_with_the_revision_found() {
                    but the key's mod_revision is 2";
     for method in ["PUT", "DELETE"] {
         let failed = edge.send(method, "/v1/kv/k?if_mod_revision=0", "w").await;
-        failed.assert_error(412, "FAILED_PRECONDITION", message);
+        failed.assert_error(412, Reason::ConditionFailed, message);
         assert_eq!(failed.header("lograft-found-mod-revision"), "2");
         assert_eq!(failed.header("lograft-outcome"), "not-applied");
     }

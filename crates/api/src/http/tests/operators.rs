@@ -5,9 +5,8 @@ use super::*;
 #[tokio::test]
 async fn a_file_is_written_and_streamed_with_its_length_and_name() {
     let dir = tempfile::tempdir().unwrap();
-    let file = scripted_node::database_file(dir.path(), 30, 20_000);
-    let (api, script) = scripted_node::api_with_file(&file);
-    let edge = Edge { api, script };
+    let file = lograft_actor::testing::database_file(dir.path(), 30, 20_000);
+    let edge = Edge::connect(&Client::with_file(&file, |_| {}));
     let snapshot = edge.send("POST", "/v1/snapshot", "").await.json();
     assert_eq!((&snapshot["index"], &snapshot["keys"]), (&json!(31), &json!(30)));
     assert_eq!(snapshot["size_bytes"], file.size_bytes());
@@ -33,8 +32,8 @@ async fn a_file_is_written_and_streamed_with_its_length_and_name() {
 async fn a_node_without_a_file_says_so() {
     let edge = Edge::new();
     let message = RequestError::NothingApplied.to_string();
-    edge.send("POST", "/v1/snapshot", "").await.assert_error(503, "UNAVAILABLE", &message);
-    edge.get("/v1/backup").await.assert_error(503, "UNAVAILABLE", &message);
+    edge.send("POST", "/v1/snapshot", "").await.assert_error(503, Reason::NodeLagging, &message);
+    edge.get("/v1/backup").await.assert_error(503, Reason::NodeLagging, &message);
 }
 
 #[tokio::test]
@@ -45,11 +44,11 @@ async fn leadership_moves_by_a_post() {
     assert_eq!(moved.json()["leader_id"], "171");
     assert_eq!(edge.script.seen().pop().unwrap().0, ClientRequest::HandOver { to: None });
     let nobody = edge.send("POST", "/v1/leader?to=n9", "").await;
-    nobody.assert_error(404, "NOT_FOUND", "no member has the name or id \"n9\": there are ");
+    nobody.assert_error(404, Reason::MemberNotFound, "no member has the name or id \"n9\": there are ");
     let error = RequestError::NotHandedOver("n2 has not answered".to_owned());
     edge.script.fail_with(error.clone());
     let refused = edge.send("POST", "/v1/leader", "").await;
-    refused.assert_error(412, "FAILED_PRECONDITION", &error.to_string());
+    refused.assert_error(412, Reason::TransferFailed, &error.to_string());
     assert_eq!(edge.get("/v1/leader").await.status(), 405);
 }
 
@@ -86,7 +85,7 @@ async fn members_are_listed_by_a_get_and_changed_by_a_post() {
     let error = RequestError::NotChanged("n9 is no member: the members are n1".to_owned());
     edge.script.fail_with(error.clone());
     let refused = edge.send("POST", "/v1/members", body).await;
-    refused.assert_error(412, "FAILED_PRECONDITION", &error.to_string());
+    refused.assert_error(412, Reason::MemberChangeRejected, &error.to_string());
     assert_eq!(refused.header("lograft-outcome"), "not-applied");
 }
 
@@ -111,7 +110,7 @@ async fn a_body_that_is_no_list_of_changes_is_told_in_one_line() {
         assert!(message.contains(says) && !message.contains('\n'), "{body}: {message}");
     }
     let large = edge.send("POST", "/v1/members", "x".repeat((256 << 10) + 1)).await;
-    large.assert_error(413, "INVALID_ARGUMENT", "the body is 262145 bytes, the limit is 262144");
+    large.assert_error(413, Reason::RequestTooLarge, "the body is 262145 bytes, the limit is 262144");
     let latin = edge.send("POST", "/v1/members", vec![b'{', 0xff]).await;
     latin.assert_invalid("the body is not UTF-8: the byte at offset 1 is invalid");
     edge.send("POST", "/v1/members?to=n1", "{}")

@@ -17,7 +17,7 @@ async fn a_watch_sends_events_whose_ids_let_it_go_on() {
         if let Some(last) = last {
             request = request.header("Last-Event-ID", last);
         }
-        dispatch(edge.api.clone(), request.body(Body::empty()).unwrap()).await
+        edge.session.serve(request.body(Body::empty()).unwrap()).await.response
     };
     let response = watch("/v1/watch?key=a", None).await;
     assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");

@@ -1,0 +1,218 @@
+//! The permits of writes and keep-alives. Most tests of the service go through a front end, in `lograft-api`.
+
+use std::path::Path;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use lograft_actor::RequestOptions;
+use lograft_actor::tenants::Share;
+use lograft_actor::testing::{CLUSTER, Script, node};
+use lograft_kv::{AccessChange, Attachment, Command, KeyRight, Role};
+use lograft_node::{ClientRequest, MemberStatus, RequestError};
+use lograft_types::LeaseId;
+use tokio::task::yield_now;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::*;
+use crate::admission::Work;
+
+#[derive(Debug)]
+struct Isolated;
+
+impl Environment for Isolated {
+    fn ports(&self) -> Vec<PortStatus> {
+        Vec::new()
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn probe(&self, _: Header, _: MemberStatus) -> BoxFuture<'static, Result<Vec<String>, String>> {
+        unreachable!("these tests have no peers")
+    }
+}
+
+struct Fixture {
+    service: Service,
+    admission: Arc<Admission>,
+    script: Script,
+}
+
+impl Fixture {
+    /// A service that has caught up with its node.
+    async fn new(request_timeout_ms: u64) -> Self {
+        let limits = Limits { request_timeout_ms, ..Limits::default() };
+        let (handle, script) = node(limits);
+        let service = Service::new(ServiceConfig {
+            handle,
+            files: SnapshotFiles::new(Path::new("no such directory"), CLUSTER),
+            audit_log: None,
+            environment: Box::new(Isolated),
+            version: "",
+            timing: Timing::default(),
+        });
+        service.0.node.confirm().await.unwrap();
+        Self { service, admission: Admission::new(&limits), script }
+    }
+
+    /// Enables auth. The users root and ann may write all keys.
+    async fn with_auth() -> Self {
+        let fixture = Self::new(LONG_MS).await;
+        let keys = vec![KeyRight { prefix: "".into(), read: true, write: true }];
+        let mut changes = Vec::new();
+        for (name, operator) in [("root", true), ("ann", false)] {
+            let role = Role { keys: keys.clone(), operator, ..Role::default() };
+            changes.push(AccessChange::SetRole { name: name.to_owned(), role });
+            changes.push(AccessChange::SetUser { name: name.to_owned(), roles: [name.to_owned()].into() });
+        }
+        for change in changes.into_iter().chain([AccessChange::Enable]) {
+            let write = ClientRequest::Write(Command::Access(change));
+            fixture.service.handle().request(write, RequestOptions::default()).await.unwrap();
+        }
+        assert!(fixture.service.0.node.auth().is_some());
+        fixture
+    }
+
+    /// Admits a request of `user` on a new connection.
+    async fn context(&self, user: &str) -> RequestContext {
+        let connection =
+            self.admission.connect(Remote { certificate_name: Some(user.into()), ..Remote::default() });
+        let policy = MethodPolicy { is_public: false, is_stream: false };
+        let head = RequestHead {
+            policy,
+            line: ("", ""),
+            authorization: None,
+            size_bytes: 0,
+            timeout: None,
+            trace: None,
+        };
+        self.service.admit(&connection, head).await.unwrap()
+    }
+
+    /// A Set that returns the previous value.
+    async fn swap(&self, value_bytes: usize) -> Result<(), Error> {
+        let (context, value) = (self.context("").await, Some(vec![0; value_bytes].into()));
+        let options = WriteOptions { prev_kv: true, ..WriteOptions::default() };
+        self.service.set(&context, "k".into(), value, Attachment::None, options).await.map(drop)
+    }
+
+    async fn delete_all(&self) -> Result<(), Error> {
+        self.service.delete_range(&self.context("").await, DeleteRange::default()).await.map(drop)
+    }
+
+    /// Runs a write until the node has it, and then drops it like a client that disconnects. Returns whether it got so far.
+    async fn abandon(&self, write: impl Future<Output = Result<(), Error>>) -> bool {
+        let (before, mut write) = (self.writes(), Box::pin(write));
+        // The scripted node runs on this thread, so each round is one exchange with it.
+        for _ in 0..10 {
+            assert!(write.as_mut().now_or_never().is_none());
+            yield_now().await;
+            if self.writes() > before {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn writes(&self) -> usize {
+        self.script.seen().iter().filter(|(request, _)| matches!(request, ClientRequest::Write(_))).count()
+    }
+}
+
+/// A request timeout that no test reaches.
+const LONG_MS: u64 = 60_000;
+
+/// Takes all permits that the context's tenant can get for this work.
+async fn exhaust(context: &RequestContext, work: Work) -> Vec<Share> {
+    let mut permits = Vec::new();
+    while let Ok(permit) = context.reservation.reserve_work(work, Instant::now()).await {
+        permits.push(permit);
+    }
+    permits
+}
+
+#[tokio::test]
+async fn response_memory_outlives_a_client_that_disconnects() {
+    let (fixture, limits) = (Fixture::new(LONG_MS).await, Limits::default());
+    fixture.swap(limits.max_value_bytes).await.unwrap();
+    assert_eq!(fixture.admission.reserved_bytes(), 0);
+    let (capacity, mut submitted) = (limits.max_pending_bytes / limits.max_value_bytes, 0);
+    for _ in 0..2 * capacity {
+        submitted += usize::from(fixture.abandon(fixture.swap(limits.max_value_bytes)).await);
+    }
+    assert!((1..=capacity).contains(&submitted), "{submitted} were submitted");
+    assert!(fixture.admission.reserved_bytes() >= submitted * limits.max_value_bytes);
+}
+
+#[tokio::test]
+async fn an_abandoned_write_releases_its_permits_after_the_request_timeout_and_adds_nothing_to_the_log() {
+    let (fixture, request_timeout) = (Fixture::new(500).await, Duration::from_millis(500));
+    let started = Instant::now();
+    assert!(fixture.abandon(fixture.swap(0)).await);
+    let released = async {
+        while fixture.admission.reserved_bytes() > 0 {
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_millis(LONG_MS), released).await.unwrap();
+    assert!(started.elapsed() >= request_timeout);
+    assert_eq!(fixture.writes(), 1);
+}
+
+#[tokio::test]
+async fn a_failed_write_keeps_its_permits_only_if_it_may_be_in_flight() {
+    let fixture = Fixture::new(LONG_MS).await;
+    fixture.script.fail_with(RequestError::NoLeader { waited_ms: 5 });
+    fixture.swap(0).await.unwrap_err();
+    assert_eq!(fixture.admission.reserved_bytes(), 0);
+    fixture.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
+    fixture.swap(0).await.unwrap_err();
+    assert_ne!(fixture.admission.reserved_bytes(), 0);
+}
+
+#[tokio::test]
+async fn a_range_counts_although_it_is_still_empty() {
+    let fixture = Fixture::new(LONG_MS).await;
+    for _ in 0..100 {
+        fixture.delete_all().await.expect("a finished write holds no permit");
+    }
+    for _ in 0..64 {
+        assert!(fixture.abandon(fixture.delete_all()).await);
+    }
+    assert!(!fixture.abandon(fixture.delete_all()).await);
+}
+
+#[tokio::test]
+async fn revoking_the_lease_of_another_user_needs_no_work_permit() {
+    let (fixture, lease) = (Fixture::with_auth().await, LeaseId::new(7));
+    let (service, root) = (&fixture.service, fixture.context("root").await);
+    service.grant(&root, Some(lease), 1000, String::new()).await.unwrap();
+    service
+        .set(&root, "k".into(), Some("v".into()), Attachment::To(lease), WriteOptions::default())
+        .await
+        .unwrap();
+    for (user, reason) in [("unknown", Reason::Unauthenticated), ("ann", Reason::LeaseExpired)] {
+        let context = fixture.context(user).await;
+        let _all = (exhaust(&context, Work::Write(1000)).await, exhaust(&context, Work::Write(1)).await);
+        assert_eq!(service.revoke(&context, lease).await.unwrap_err().reason, reason);
+    }
+}
+
+#[tokio::test]
+async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
+    let (fixture, lease) = (Fixture::with_auth().await, LeaseId::new(7));
+    let mut ann = fixture.context("ann").await;
+    let _all = exhaust(&ann, Work::KeepAlive).await;
+    ann.shorten_timeout(Duration::from_millis(10));
+    assert_eq!(fixture.service.keep_alive(&ann, lease).await.unwrap_err().reason, Reason::Overloaded);
+    fixture.service.keep_alive(&fixture.context("root").await, lease).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_work_on_many_bytes_leaves_the_thread() {
+    let context = Fixture::new(LONG_MS).await.context("").await;
+    let thread = || std::thread::current().id();
+    assert_eq!(offload(&context, 1, thread).await, thread());
+    assert_ne!(offload(&context, usize::MAX, thread).await, thread());
+}
