@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use lograft_client::{Client, Error, Options};
+use lograft_client::{Cause, Client, Error, Options, Reason};
 use lograft_kv::{Command, Once};
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
@@ -19,6 +19,10 @@ use mute_port::{MutePort, holds_a_request};
 
 mod holders;
 mod mute_port;
+
+fn cause(reason: Reason, message: impl ToString) -> Cause {
+    Cause { reason: Some(reason), message: message.to_string() }
+}
 
 fn client(endpoints: &[String]) -> Client {
     Client::new(&Options { endpoints: endpoints.to_vec(), ..Options::default() }).unwrap()
@@ -220,7 +224,7 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
     leaderless.script.fail_with(why.clone());
     let client = patient(&[leaderless.address.to_string(), dead.clone()], Duration::from_secs(30));
     let expected = format!("{}: {why}; {dead}: Connection refused (os error 111)", leaderless.address);
-    assert_eq!(client.get(get()).await, Err(Error::Failed(expected)));
+    assert_eq!(client.get(get()).await, Err(Error::Failed(cause(Reason::NoLeader, expected))));
 }
 
 #[tokio::test]
@@ -350,7 +354,10 @@ async fn leadership_is_moved_by_one_request() {
     assert_eq!(moved.leader_id, lograft_server::scripted_node::NODE.get());
     port.script.fail_with(RequestError::NotHandedOver("n2 is too far behind".to_owned()));
     let why = "not handed over: n2 is too far behind".to_owned();
-    assert_eq!(client.transfer_leadership(String::new()).await, Err(Error::Failed(why)));
+    assert_eq!(
+        client.transfer_leadership(String::new()).await,
+        Err(Error::Failed(cause(Reason::TransferFailed, why)))
+    );
     // Each begins with a look at the rights.
     let begun = port.script.seen().into_iter().filter(|(request, _)| *request == ClientRequest::Barrier);
     assert_eq!(begun.count(), 2);
@@ -369,13 +376,14 @@ async fn a_change_of_the_members_is_never_sent_again_once_it_may_have_been_made(
     for (error, expected) in [
         (
             RequestError::NotChanged("n2 is no member".to_owned()),
-            Error::Failed("not changed: n2 is no member".to_owned()),
+            Error::Failed(cause(Reason::MemberChangeRejected, "not changed: n2 is no member")),
         ),
         (
             RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() },
-            Error::UnknownOutcome(
-                RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() }.to_string(),
-            ),
+            Error::UnknownOutcome(cause(
+                Reason::OutcomeUnknown,
+                RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() },
+            )),
         ),
     ] {
         port.script.fail_with(error);
@@ -423,7 +431,7 @@ async fn errors_tell_what_a_caller_can_act_on() {
     let endpoints = vec![port.address.to_string()];
     let client = Client::new(&Options { endpoints, command_timeout, ..Options::default() }).unwrap();
     let empty = v1::SetRequest { value: "v".to_owned(), ..Default::default() };
-    let invalid = Error::Invalid("key is 0 bytes, the minimum is 1".to_owned());
+    let invalid = Error::Invalid(cause(Reason::InvalidRequest, "key is 0 bytes, the minimum is 1"));
     assert_eq!(client.set(empty).await, Err(invalid.clone()));
     assert_eq!(client.get(v1::GetRequest::default()).await, Err(invalid));
     let conditional = v1::SetRequest { if_mod_revision: Some(4), ..set() };
@@ -443,7 +451,7 @@ async fn errors_tell_what_a_caller_can_act_on() {
     }
     let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
     port.script.fail_with(unknown.clone());
-    assert_eq!(client.set(set()).await, Err(Error::UnknownOutcome(unknown.to_string())));
+    assert_eq!(client.set(set()).await, Err(Error::UnknownOutcome(cause(Reason::OutcomeUnknown, unknown))));
 }
 
 #[tokio::test]
@@ -493,7 +501,7 @@ fn endpoints_that_are_no_addresses_are_invalid() {
         assert!(said.starts_with("endpoint ") && said.contains(why), "{said}");
     }
     let none = Options { endpoints: Vec::new(), ..Options::default() };
-    assert_eq!(Client::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".to_owned()));
+    assert_eq!(Client::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".into()));
     for endpoint in ["h:1", "http://h:1", "http://h:1/", "[::1]:2379", "127.0.0.1:2379"] {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
         assert!(Client::new(&options).is_ok(), "{endpoint}");

@@ -189,7 +189,12 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_that_accept_and_then_hang_or_close_are_passed_over() {
-        let peer = testing::peer(Says { in_handshake: NodeId::new(2), with_votes: NodeId::new(2) }).await;
+        let peer = testing::peer(Says {
+            in_handshake: NodeId::new(2),
+            with_votes: NodeId::new(2),
+            protocol: crate::peer::wire::PROTOCOL,
+        })
+        .await;
         let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let closes = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let serves = peer.url.strip_prefix("http://").unwrap().parse().unwrap();
