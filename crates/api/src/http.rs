@@ -191,6 +191,10 @@ pub(crate) fn serve(session: Session, mut request: Request<Body>) -> BoxFuture<'
     let mut router = session.front_end.http.clone();
     request.extensions_mut().insert(session);
     Box::pin(router.call(request).map(|Ok(mut response)| {
+        if response.status() == StatusCode::NOT_MODIFIED {
+            // The router adds a length of 0, which a cache would take for that of the value.
+            response.headers_mut().remove(CONTENT_LENGTH);
+        }
         let reservation = response.extensions_mut().remove();
         Served { response, reservation }
     }))

@@ -56,7 +56,7 @@ impl Service {
                 state.waker.wake_by_ref();
             }
         });
-        AuthorizedStream { state, monitor: monitor.abort_handle() }.boxed()
+        AuthorizedStream { state, monitor: monitor.abort_handle() }.fuse().boxed()
     }
 }
 

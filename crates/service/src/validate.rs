@@ -18,9 +18,6 @@ const MAX_DEPTH: usize = 4;
 /// The most membership changes in one request: as many as a cluster can have members.
 pub const MAX_MEMBER_CHANGES: usize = 64;
 
-/// The longest peer URL: a scheme, the longest host name and a port.
-const MAX_URL_BYTES: usize = 270;
-
 /// The longest request id. 128 bytes: a name and a hash in hexadecimal fit. The cluster remembers a million of them.
 pub const MAX_REQUEST_ID_BYTES: usize = 128;
 
@@ -110,10 +107,13 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
         name(member).map_err(|_| Error::invalid(format!("{} {advice}", quote(member))))
     };
     let normalize = |member: &str, urls: &mut Vec<String>| {
-        if let Some(url) = urls.iter().find(|url| url.len() > MAX_URL_BYTES) {
-            return Err(Error::invalid(format!("{} is too long for a URL", quote(url))));
-        }
-        check_peer_urls(member, urls).map(|normalized| *urls = normalized).map_err(Error::invalid)
+        // The precise message may quote a URL twice.
+        let explain = |message| match urls.iter().find(|url| url.len() > MAX_QUOTED_BYTES / 2) {
+            Some(long) => format!("the peer URLs of {member} cannot be used; one is {}", quote(long)),
+            None => message,
+        };
+        *urls = check_peer_urls(member, urls).map_err(|message| Error::invalid(explain(message)))?;
+        Ok(())
     };
     changes.iter_mut().try_for_each(|change| match change {
         MemberChange::Add { name: new, peer_urls, .. } => name(new).and_then(|()| normalize(new, peer_urls)),

@@ -140,9 +140,13 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
 
     // The node has a new address. The request that had left gets no response, and the next one goes to the new address.
     bench.introduce(N4, &there).await;
-    let no_more = timeout(PATIENCE, to_here.requests.message()).await.expect("the link is replaced");
+    let mut entries = here.entries.take().expect("it is open");
+    let no_more = timeout(PATIENCE, entries.requests.message()).await.expect("the link is replaced");
     assert!(no_more.expect("in order").is_none());
-    drop((appends_here, to_here, here.entries.take()));
+    drop(entries);
+    let no_more = timeout(PATIENCE, to_here.requests.message()).await.expect("the old session ends");
+    assert!(no_more.expect("in order").is_none());
+    drop((appends_here, to_here));
     is_lost(first).await;
     let second = bench.ask();
     let (_appends_there, mut to_there) = there.opened().await;
