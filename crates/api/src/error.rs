@@ -1,7 +1,5 @@
 //! How errors appear on the wire: the one table from reasons to gRPC codes, from which HTTP derives its status.
 
-use std::collections::HashMap;
-
 use lograft_proto::{CLUSTER_ID, FOUND_MOD_REVISION, OUTCOME};
 use lograft_service::{Detail, Error, MAX_QUOTED_BYTES, Reason};
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -78,7 +76,7 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
 
 /// The gRPC status, with the reason as `google.rpc.ErrorInfo`.
 pub(crate) fn status(error: &Error) -> Status {
-    let details = ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, HashMap::new());
+    let details = ErrorDetails::with_error_info(error.reason.as_str(), Reason::DOMAIN, []);
     Status::with_error_details_and_metadata(code(error), error.message(), details, metadata(error))
 }
 

@@ -208,7 +208,7 @@ fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<
         revision,
         key: Bytes::copy_from_slice(key),
         stored: stored.cloned(),
-        ..Change::default()
+        prev: None,
     };
     let mut present = store.changed_after(known, &range).peekable();
     // Whoever knows no key need not hear that it is gone. Someone who knows the empty store may have heard a part of a

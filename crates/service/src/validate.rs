@@ -74,7 +74,7 @@ pub(crate) fn request_id(once: &Once) -> Result<(), Error> {
         _ if once.id.contains('\0') => {
             Err(Error::invalid("request_id contains the byte 0: use printable text"))
         }
-        ..=MAX_REQUEST_ID_BYTES => Ok(()),
+        1..=MAX_REQUEST_ID_BYTES => Ok(()),
         bytes => {
             Err(Error::invalid(format!("request_id is {bytes} bytes, the limit is {MAX_REQUEST_ID_BYTES}")))
         }
@@ -95,7 +95,7 @@ pub(crate) fn member_changes(changes: &mut [MemberChange]) -> Result<(), Error> 
         _ if changes.iter().any(|change| matches!(change, MemberChange::Update { .. })) => {
             return Err(Error::invalid("an update stands alone: send it by itself"));
         }
-        ..=MAX_MEMBER_CHANGES => {}
+        2..=MAX_MEMBER_CHANGES => {}
         count => {
             return Err(Error::invalid(format!(
                 "{count} changes are given, the limit is {MAX_MEMBER_CHANGES}"

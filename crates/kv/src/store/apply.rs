@@ -365,7 +365,7 @@ impl Store {
         stored: Option<Arc<VersionedValue>>,
         prev: Option<Arc<VersionedValue>>,
     ) {
-        self.changes.push(Change { revision: self.revision, key, stored, prev, ..Change::default() });
+        self.changes.push(Change { revision: self.revision, key, stored, prev });
     }
 
     fn delete_range(&mut self, range: &KeyRange, prev_kv: bool, next: Revision) -> OpEffect {

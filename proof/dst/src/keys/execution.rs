@@ -1,4 +1,5 @@
 //! What each request does to a map of keys, implemented independently of the server.
+#![expect(clippy::result_large_err, reason = "a refusal is an answer like any other")]
 
 use lograft::client::v1;
 use lograft::client::v1::compare::{Operand, Result as Relation};
