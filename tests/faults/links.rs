@@ -9,7 +9,7 @@
 //! the gate opens if the connection still exists. A cut gate resets connections and refuses new ones in both
 //! directions, because no connection can live with only one.
 //!
-//! Caveat: a held gate still accepts connections, unlike a packet filter; what is sent on them goes nowhere.
+//! Caveat: unlike a packet filter, a held gate still passes the HTTP/2 preface and the server's settings.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -147,28 +147,17 @@ async fn accept(gates: Arc<Gates>, listener: TcpListener, to: usize, peer_port: 
 
 /// Carries one connection from the first byte to the last. Its two ends see how it ends.
 async fn carry(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: u16) {
-    let mut bytes = Vec::new();
-    let from = loop {
-        if let Some(from) = gates.sender(&bytes) {
-            break from;
-        }
-        if !matches!(dialled.read_buf(&mut bytes).await, Ok(1..)) {
-            return;
-        }
-    };
-    let (there, back) = (gates.of(from, to), gates.of(to, from));
-    let connected = tokio::select! {
-        connected = dial(peer_port, there, back) => connected,
-        // A dialler that gives up before the other end is reached leaves nothing there.
-        () = gives_up(&mut dialled, &mut bytes) => return,
-        () = is_cut(there, back) => return reset(&dialled),
-    };
-    let Ok(mut reached) = connected else { return reset(&dialled) };
+    let Ok(mut reached) = TcpStream::connect(("127.0.0.1", peer_port)).await else { return reset(&dialled) };
     // Heartbeats must not wait for more data to send.
     let _ = (dialled.set_nodelay(true), reached.set_nodelay(true));
+    let Ok((from, bytes)) = identify(&gates, &mut dialled, &mut reached).await else {
+        return reset(&dialled);
+    };
+    let (there, back) = (gates.of(from, to), gates.of(to, from));
     let carried = async {
         let (from_dialler, to_dialler) = dialled.split();
         let (from_reached, mut to_reached) = reached.split();
+        open(there).await;
         to_reached.write_all(&bytes).await?;
         tokio::try_join!(
             pump(from_dialler, to_reached, there, back, &gates.passed_bytes),
@@ -176,8 +165,9 @@ async fn carry(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
         )
     };
     let ended = tokio::select! {
-        ended = carried => ended.is_ok(),
+        biased;
         () = is_cut(there, back) => false,
+        ended = carried => ended.is_ok(),
     };
     if !ended {
         reset(&dialled);
@@ -185,11 +175,30 @@ async fn carry(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: 
     }
 }
 
-/// Connects once both gates are open, because the response to the first packet must come back.
-async fn dial(peer_port: u16, there: &Switch, back: &Switch) -> io::Result<TcpStream> {
-    open(there).await;
-    open(back).await;
-    TcpStream::connect(("127.0.0.1", peer_port)).await
+/// Reads until the dialer has named itself. Returns its position, and the frames that it has sent.
+async fn identify(
+    gates: &Gates,
+    dialled: &mut TcpStream,
+    reached: &mut TcpStream,
+) -> io::Result<(usize, Vec<u8>)> {
+    // A node sends nothing more until the server has responded to the preface.
+    let (mut preface, mut frames) = ([0; 24], Vec::new());
+    dialled.read_exact(&mut preface).await?;
+    reached.write_all(&preface).await?;
+    loop {
+        if let Some(from) = gates.sender(&frames) {
+            return Ok((from, frames));
+        }
+        let mut settings = Vec::new();
+        let read = tokio::select! {
+            read = dialled.read_buf(&mut frames) => read?,
+            read = reached.read_buf(&mut settings) => read?,
+        };
+        if read == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        dialled.write_all(&settings).await?;
+    }
 }
 
 /// Carries bytes in one direction while its gate is open. The end of a connection and its errors pass the
@@ -217,10 +226,6 @@ async fn pump(
     }
 }
 
-async fn gives_up(dialled: &mut TcpStream, bytes: &mut Vec<u8>) {
-    while matches!(dialled.read_buf(bytes).await, Ok(1..)) {}
-}
-
 async fn open(gate: &Switch) {
     gate.subscribe().wait_for(|gate| *gate == Gate::Pass).await.expect("the gates outlive the proxies");
 }
@@ -240,13 +245,12 @@ fn reset(connection: &TcpStream) {
     let _ = connection.set_zero_linger();
 }
 
-/// The first gRPC message on an HTTP/2 connection, as far as the client has sent it: the content of data
-/// frames, after one byte for compression and four for the length.
+/// The first gRPC message in the HTTP/2 frames that a client has sent: the content of data frames, after one byte
+/// for compression and four for the length.
 fn first_message(bytes: &[u8]) -> Option<&[u8]> {
-    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     const HEADER_BYTES: usize = 9;
     const DATA: u8 = 0;
-    let mut rest = bytes.strip_prefix(PREFACE)?;
+    let mut rest = bytes;
     loop {
         let (header, behind) = rest.split_at_checked(HEADER_BYTES)?;
         let length = usize::try_from(u32::from_be_bytes([0, header[0], header[1], header[2]])).ok()?;
