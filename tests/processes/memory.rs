@@ -169,6 +169,21 @@ async fn watches_that_nobody_reads_take_little_memory_and_hold_up_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    node.set("k", &"x".repeat(MIB - 1024)).await.expect("set");
+    let (mut kv, mut watches) = (node.kv().await.expect("a connection"), Vec::new());
+    for _ in 0..400 {
+        let request = v1::WatchRequest { initial: true, ..Default::default() };
+        let mut watch = kv.watch(request).await.expect("a watch").into_inner();
+        while watch.message().await.expect("no error").expect("no end").events.is_empty() {}
+        watches.push(watch);
+    }
+    assert!(node.anonymous_bytes() < MOST_BYTES, "{} MiB", node.anonymous_bytes() >> 20);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn keep_alives_that_wait_take_little_memory() {
     // Without a majority, each of them waits for as long as it may.
     let mut cluster = Cluster::start(3).await;

@@ -17,6 +17,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::error::code_name;
 use crate::{FrontEnd, Served, Session};
 
+/// What a header takes in a header map beside its name and its value.
+const HEADER_OVERHEAD_BYTES: usize = 128;
+
 /// Who may call a method, and where.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Audience {
@@ -69,7 +72,10 @@ impl Session {
         let (parts, body) = request.into_parts();
         let parent = || parts.headers.get(TRACEPARENT).and_then(|parent| parent.to_str().ok());
         let trace = metrics.traces().and_then(|traces| traces.begin(admit.label, parent()));
-        let header_bytes = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+        let header_bytes = parts
+            .headers
+            .iter()
+            .map(|(name, value)| HEADER_OVERHEAD_BYTES + name.as_str().len() + value.len());
         let path_bytes = parts.uri.path_and_query().map_or(0, |path| path.as_str().len());
         let head = RequestHead {
             policy: MethodPolicy {

@@ -17,7 +17,7 @@ pub(crate) const fn code(error: &Error) -> Code {
         | Reason::TlsRequired
         | Reason::RequestIdReused => Code::InvalidArgument,
         Reason::RequestTimeout => Code::DeadlineExceeded,
-        Reason::UnknownMethod => Code::Unimplemented,
+        Reason::UnknownMethod | Reason::UnsupportedEncoding => Code::Unimplemented,
         Reason::Unauthenticated | Reason::TokenExpired => Code::Unauthenticated,
         Reason::PermissionDenied | Reason::ForbiddenOrigin => Code::PermissionDenied,
         // For a write, the key's existence is a precondition.
@@ -66,6 +66,9 @@ pub(crate) fn metadata(error: &Error) -> MetadataMap {
     if let Some(outcome) = error.outcome {
         metadata.insert(OUTCOME, MetadataValue::from_static(outcome.as_str()));
     }
+    if error.reason == Reason::UnsupportedEncoding {
+        metadata.insert("grpc-accept-encoding", MetadataValue::from_static("gzip,identity"));
+    }
     match error.detail {
         Some(Detail::ModRevision(found)) => drop(metadata.insert(FOUND_MOD_REVISION, found.get().into())),
         Some(Detail::Cluster(own)) => drop(metadata.insert(CLUSTER_ID, own.get().into())),
@@ -90,7 +93,9 @@ pub(crate) fn from_status(status: &Status) -> Error {
 
 /// A parser's message, without more than 200 bytes of the input that it may quote.
 pub(crate) fn shorten(message: &str) -> String {
-    let (found, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
+    // If a closing quote follows, these words are part of the input.
+    let expected_at = message.rfind(", expected ").filter(|at| !message[*at..].contains('"'));
+    let (found, expected) = message.split_at(expected_at.unwrap_or(message.len()));
     let cut = |part: &str| match part.floor_char_boundary(MAX_QUOTED_BYTES) {
         end if end < part.len() => format!("{}…", &part[..end]),
         _ => part.to_owned(),

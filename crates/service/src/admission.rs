@@ -1,24 +1,23 @@
 //! Admission control: bounds the memory and the work that the clients of one port can cause.
 //!
 //! Each request holds one [`Reservation`] from its first byte until its last response byte is written or dropped, also while
-//! it waits for a leader, and also if it fails. Reservations draw on four pools of bytes. Each pool is shared fairly among
+//! it waits for a leader, and also if it fails. Reservations draw on pools of bytes. Each pool is shared fairly among
 //! [tenants](lograft_actor::tenants):
 //!
 //! | Pool | Holds | When it is exhausted |
 //! |---|---|---|
-//! | requests | the head and the body of a call, and a small response | the request is rejected |
-//! | streams | the same for a stream, and the messages that it has queued | the stream is rejected or ends |
+//! | requests | the head and the body of a request, a small response, and the messages that a stream has queued | the request is rejected, or the stream ends |
 //! | responses | larger responses, from before they are encoded | the request waits |
-//! | anonymous | all of the above for unauthenticated clients and public methods | as above |
+//! | anonymous | all of the above for unauthenticated clients | as above |
 //!
 //! Requests wait for response memory while they hold request memory, so these two cannot be one pool. Streams never have to
-//! end, so they must not be able to crowd out calls. A fifth pool bounds work instead of bytes.
+//! end and must not crowd out calls, so they have their own three pools. One more pool bounds work instead of bytes.
 //!
 //! A stream reserves each of its responses separately, so a response of any size can be sent in pieces, and any number of
 //! watches can share one stream.
 //!
-//! Caveats: only the keys and values of a response count, and JSON can take six times as much if every character needs an
-//! escape. The HTTP library buffers up to 64 KiB of small messages per stream.
+//! Caveats: a response counts with its keys, its values and a fixed amount per pair, but JSON can take six times as much if
+//! every character needs an escape. The HTTP library buffers up to 64 KiB of small messages per stream.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,7 +33,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{Error, Remote};
 
 /// What a request takes beside its head and its body: the HTTP stream, buffers and futures.
-pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
+const REQUEST_OVERHEAD_BYTES: usize = 8 * KIB;
 
 /// The overhead includes a body of this size, and a response of this size.
 const SMALL_BYTES: usize = 4 * KIB;
@@ -53,10 +52,10 @@ const FEW_CALLS: usize = 8;
 /// The part of the request pool that busy connections leave to quiet ones. 4 MiB: the heads of 500 requests.
 const HEADROOM_BYTES: usize = 4 * MIB;
 
-/// One tenant's limit in the stream pool. 192 MiB: 10,000 watches and as many keep-alive streams.
+/// One tenant's limit in the request pool of streams. 192 MiB: 10,000 watches and as many keep-alive streams.
 const STREAM_POOL_BYTES: usize = 192 * MIB;
 
-/// One address's limit in the anonymous pool. 16 MiB: 2,000 health checks, or 80 reflection streams.
+/// One address's limit in each anonymous pool. 16 MiB: 2,000 health checks, or 80 reflection streams.
 const ANONYMOUS_POOL_BYTES: usize = 16 * MIB;
 
 /// One tenant's limit in the work pool, in keys: two of the largest transactions. Every node applies them one after another,
@@ -66,16 +65,22 @@ const WORK_POOL_KEYS: usize = 2 * MAX_TOUCHED_KEYS;
 /// The pools of one port. See the [module](self).
 #[derive(Debug)]
 pub struct Admission {
-    requests: Arc<Pool>,
-    streams: Arc<Pool>,
-    responses: Arc<Pool>,
-    anonymous: Arc<Pool>,
+    calls: Pools,
+    streams: Pools,
     work: Arc<Pool>,
     /// One tenant's limit in the request pool.
     request_pool_bytes: usize,
     /// One connection's limit in the response pool: a quarter, so that a client that stops reading blocks itself first.
     connection_response_bytes: usize,
     max_pending_bytes: usize,
+}
+
+/// The pools for calls, or those for streams.
+#[derive(Debug)]
+struct Pools {
+    requests: Arc<Pool>,
+    responses: Arc<Pool>,
+    anonymous: Arc<Pool>,
 }
 
 /// One client connection, and its limits within the pools.
@@ -142,11 +147,14 @@ impl Admission {
             + HEADROOM_BYTES;
         let largest_response_bytes = limits.max_list_bytes.max(limits.max_key_bytes + limits.max_value_bytes);
         let response_pool_bytes = limits.max_pending_bytes.max(largest_response_bytes);
-        Arc::new(Self {
+        let pools = |request_pool_bytes| Pools {
             requests: Pool::new(request_pool_bytes),
-            streams: Pool::new(STREAM_POOL_BYTES),
             responses: Pool::new(response_pool_bytes),
             anonymous: Pool::new(ANONYMOUS_POOL_BYTES),
+        };
+        Arc::new(Self {
+            calls: pools(request_pool_bytes),
+            streams: pools(STREAM_POOL_BYTES),
             work: Pool::new(WORK_POOL_KEYS),
             request_pool_bytes,
             connection_response_bytes: (response_pool_bytes / 4).max(largest_response_bytes),
@@ -167,13 +175,18 @@ impl Admission {
 
     /// The bytes that all reservations hold.
     pub fn reserved_bytes(&self) -> usize {
-        [&self.requests, &self.streams, &self.responses, &self.anonymous].iter().map(|pool| pool.used()).sum()
+        let used = |pools: &Pools| pools.requests.used() + pools.responses.used() + pools.anonymous.used();
+        used(&self.calls) + used(&self.streams)
     }
 
     /// Exports [`Self::reserved_bytes`].
     pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         let (admission, help) = (Arc::clone(self), "Memory reserved for client requests and responses.");
         metrics.read("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
+    }
+
+    const fn pools(&self, account: Account) -> &Pools {
+        if account.is_stream { &self.streams } else { &self.calls }
     }
 
     fn exhausted(&self) -> Error {
@@ -200,15 +213,16 @@ impl Connection {
     }
 
     fn take(&self, account: Account, bytes: usize) -> Result<Share, Error> {
-        let (admission, tenant) = (&self.admission, account.lane());
+        let (admission, tenant) = (&self.admission, account.tenant);
+        let pools = admission.pools(account);
         if account.is_anonymous {
             let exhausted =
                 || Error::overloaded("the memory for unauthenticated requests", ANONYMOUS_POOL_BYTES);
-            return admission.anonymous.take(tenant, bytes).ok_or_else(exhausted);
+            return pools.anonymous.take(tenant, bytes).ok_or_else(exhausted);
         }
         if account.is_stream {
             let exhausted = || Error::overloaded("the memory for streams", STREAM_POOL_BYTES);
-            return admission.streams.take(tenant, bytes).ok_or_else(exhausted);
+            return pools.requests.take(tenant, bytes).ok_or_else(exhausted);
         }
         // The busier a connection is, the more it leaves to the other connections of its tenant.
         let headroom_bytes = match self.calls.load(Ordering::Relaxed) {
@@ -216,14 +230,7 @@ impl Connection {
             calls if calls <= MAX_EXECUTING => HEADROOM_BYTES,
             _ => admission.request_pool_bytes / 4 * 3,
         };
-        admission.requests.take_leaving(tenant, bytes, headroom_bytes).ok_or_else(|| admission.exhausted())
-    }
-}
-
-impl Account {
-    /// Streams count apart from calls, so that a tenant's stalled watches cannot block its reads.
-    fn lane(self) -> Tenant {
-        self.tenant.lane(self.is_stream.into())
+        pools.requests.take_leaving(tenant, bytes, headroom_bytes).ok_or_else(|| admission.exhausted())
     }
 }
 
@@ -235,19 +242,19 @@ impl Reservation {
         permit
     }
 
-    /// Reserves memory for a message that a stream has received and not answered yet. A stream's own reservation covers one
-    /// such message, so it continues at a slower pace without these.
+    /// Reserves memory for bytes that a stream has received and not decoded yet.
     ///
     /// # Errors
-    /// [`crate::Reason::Overloaded`] once the tenant holds half of its limit: the rest is for new streams.
-    pub fn reserve_message(&self, bytes: usize) -> Result<Share, Error> {
-        let (admission, account) = (&self.0.connection.admission, self.0.account);
-        let (pool, limit) = match account.is_anonymous {
-            true => (&admission.anonymous, ANONYMOUS_POOL_BYTES / 2),
-            false => (&admission.streams, STREAM_POOL_BYTES / 2),
-        };
-        let exhausted = || Error::overloaded("the memory for messages that streams have queued", limit);
-        pool.take_leaving(account.lane(), bytes, limit).ok_or_else(exhausted)
+    /// [`crate::Reason::Overloaded`].
+    pub fn reserve_queued(&self, bytes: usize) -> Result<Share, Error> {
+        self.0.connection.take(self.0.account, bytes)
+    }
+
+    /// Reserves memory to execute one more of a stream's messages concurrently. `None` once the tenant holds half of its
+    /// limit: the rest is for new streams, and this one continues with one message at a time.
+    pub(crate) fn reserve_in_flight(&self) -> Option<Share> {
+        let pool = &self.0.connection.admission.streams.requests;
+        pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
     }
 
     pub(crate) fn tenant(&self) -> Tenant {
@@ -282,7 +289,7 @@ impl Reservation {
         let Some((pool, bytes)) = self.response_cost(bytes) else { return Some(ResponsePermit::default()) };
         let own =
             Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes)).ok()?;
-        Some(ResponsePermit(Some((own, pool.take_in_turn(self.0.account.lane(), bytes)?))))
+        Some(ResponsePermit(Some((own, pool.take_in_turn(self.tenant(), bytes)?))))
     }
 
     /// Waits until `deadline` for memory for a response. The caller must hold no other permit meanwhile.
@@ -295,7 +302,7 @@ impl Reservation {
         let connection = &self.0.connection;
         let permit = async {
             let own = Arc::clone(&connection.response_bytes).acquire_many_owned(permits(bytes)).await.ok()?;
-            Some(ResponsePermit(Some((own, pool.wait(self.0.account.lane(), bytes, deadline).await?))))
+            Some(ResponsePermit(Some((own, pool.wait(self.tenant(), bytes, deadline).await?))))
         };
         // Boxed, because most responses are small and their futures should be, too.
         let permit = Box::pin(timeout_at(deadline, permit)).await;
@@ -307,16 +314,25 @@ impl Reservation {
         self.response_cost(bytes).is_none_or(|(_, bytes)| bytes <= permit.bytes())
     }
 
+    /// Grows `permit` to cover a response of `bytes`, if the memory is available now. This overtakes waiting requests,
+    /// because the response already exists.
+    pub(crate) fn grow(&self, mut permit: ResponsePermit, bytes: usize) -> Option<ResponsePermit> {
+        let Some((pool, bytes)) = self.response_cost(bytes).filter(|(_, bytes)| *bytes > permit.bytes())
+        else {
+            return Some(permit);
+        };
+        let missing = bytes - permit.bytes();
+        // The connection's limit only orders its own requests. The pool bounds the memory.
+        let own =
+            |bytes| Arc::clone(&self.0.connection.response_bytes).try_acquire_many_owned(permits(bytes));
+        let own = own(missing).or_else(|_| own(0)).ok()?;
+        permit.merge(ResponsePermit(Some((own, pool.take(self.tenant(), missing)?))));
+        Some(permit)
+    }
+
     /// Attaches `permit` to the next bytes of the response.
     pub(crate) fn attach(&self, permit: ResponsePermit) {
-        let Some((own, share)) = permit.0 else { return };
-        match &mut self.held().response.0 {
-            Some((held_own, held_share)) => {
-                held_own.merge(own);
-                held_share.merge(share);
-            }
-            empty => *empty = Some((own, share)),
-        }
+        self.held().response.merge(permit);
     }
 
     /// Waits until fewer than [`MAX_EXECUTING`] requests of this connection are in the node.
@@ -349,10 +365,11 @@ impl Reservation {
     /// The pool that pays for a response, and how much; `None` if the request's overhead covers it.
     fn response_cost(&self, bytes: usize) -> Option<(&Arc<Pool>, usize)> {
         let admission = &self.0.connection.admission;
+        let pools = admission.pools(self.0.account);
         let limited = bytes.min(admission.connection_response_bytes);
         (bytes > SMALL_BYTES).then(|| match self.0.account.is_anonymous {
-            true => (&admission.anonymous, limited.min(ANONYMOUS_POOL_BYTES)),
-            false => (&admission.responses, limited),
+            true => (&pools.anonymous, limited.min(ANONYMOUS_POOL_BYTES)),
+            false => (&pools.responses, limited),
         })
     }
 
@@ -372,10 +389,21 @@ impl ResponsePermit {
         self.0.as_ref().map_or(0, |(_, share)| share.amount())
     }
 
+    fn merge(&mut self, more: Self) {
+        match (&mut self.0, more.0) {
+            (Some((own, share)), Some((more_own, more_share))) => {
+                own.merge(more_own);
+                share.merge(more_share);
+            }
+            (Some(_), None) => {}
+            (empty @ None, more) => *empty = more,
+        }
+    }
+
     fn shrink_to(&mut self, bytes: usize) {
         if let Some((own, share)) = &mut self.0 {
             let excess = share.amount().saturating_sub(bytes);
-            drop((own.split(excess), share.split(excess)));
+            drop((own.split(excess.min(own.num_permits())), share.split(excess)));
         }
     }
 }

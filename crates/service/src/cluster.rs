@@ -88,8 +88,7 @@ impl Service {
     pub async fn status(&self, context: &RequestContext) -> Result<NodeStatus, Error> {
         self.0.authorizer.authorize(context, Permission::Observe, Freshness::Local).await?;
         let status = self.status_for_peer().await?;
-        // A front end may add the status of every other member, each of which lists all members.
-        context.reserve_response(status.node.members.len().pow(2) * MEMBER_BYTES).await?;
+        context.reserve_response(status.node.members.len() * MEMBER_BYTES).await?;
         Ok(status)
     }
 

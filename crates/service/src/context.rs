@@ -19,7 +19,7 @@ const MAX_UNAUTHENTICATED_BODY_BYTES: usize = 16 * KIB;
 /// What admission needs to know about a method. There is no default: each front end declares it for every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MethodPolicy {
-    /// It needs no authentication, and so always draws on the anonymous allowance.
+    /// It needs no authentication. A caller without a user draws on the anonymous allowance.
     pub is_public: bool,
     /// It lasts for as long as the client likes.
     pub is_stream: bool,
@@ -100,12 +100,10 @@ impl Service {
         let (remote, MethodPolicy { is_public, is_stream }) = (&connection.remote, head.policy);
         let principal = Principal::new(head.authorization, remote);
         let identity = self.0.authorizer.authenticate(&principal, remote);
+        let is_anonymous =
+            remote.is_observer || identity.denial.is_some() || is_public && identity.user.is_none();
         let denial = identity.denial.filter(|_| !is_public);
-        let account = Account {
-            tenant: identity.tenant,
-            is_anonymous: is_public || remote.is_observer || denial.is_some(),
-            is_stream,
-        };
+        let account = Account { tenant: identity.tenant, is_anonymous, is_stream };
         let reservation = connection.reserve(account, head.size_bytes)?;
         let (now, request_timeout) =
             (Instant::now(), Duration::from_millis(self.limits().request_timeout_ms));

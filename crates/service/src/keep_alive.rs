@@ -11,7 +11,7 @@ use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
 
-use crate::admission::{REQUEST_OVERHEAD_BYTES, Work};
+use crate::admission::Work;
 use crate::authorizer::{Freshness, Permission};
 use crate::lease::reserve_scan;
 use crate::offload::{KEY_BYTES, offload};
@@ -120,7 +120,7 @@ impl KeepAliveStream {
         while let Some(leases) = &mut self.leases
             && self.in_flight.len() < MAX_IN_FLIGHT
         {
-            let reserve = || self.context.reservation.reserve_message(REQUEST_OVERHEAD_BYTES);
+            let reserve = || self.context.reservation.reserve_in_flight().ok_or(());
             let Ok(memory) = (!self.in_flight.is_empty()).then(reserve).transpose() else { return };
             match leases.poll_next_unpin(context) {
                 Poll::Pending => return,

@@ -13,6 +13,9 @@ use crate::authorizer::{Freshness, Permission};
 use crate::offload::{scan_cost_bytes, search};
 use crate::{Error, Reply, RequestContext, Service, WriteOutcome, validate};
 
+/// What a pair takes in a response beside its key and its value: revisions, the lease, and field names in JSON.
+const PAIR_OVERHEAD_BYTES: usize = 128;
+
 /// The conditions and the request id of a Set or a Delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
@@ -111,7 +114,7 @@ impl Service {
             }
             _ => return Err(Error::unexpected_response()),
         };
-        context.reserve_response(page.size_bytes()).await?;
+        context.reserve_response(page.size_bytes() + PAIR_OVERHEAD_BYTES * page.items.len()).await?;
         Ok(Reply { header: response.header, value: page })
     }
 
@@ -225,7 +228,7 @@ impl Service {
         }
         let cost_bytes = if txn.names_its_keys() { 0 } else { usize::MAX };
         let effect = search(context, cost_bytes, move || store.read(user.as_deref(), &txn)).await?;
-        context.reserve_response(effect.size_bytes()).await?;
+        context.reserve_response(effect_bytes(&effect)).await?;
         Ok(Reply { header, value: txn_effect(effect)? })
     }
 
@@ -285,6 +288,20 @@ impl Service {
         })
         .await
     }
+}
+
+/// The memory that an effect takes as a response.
+pub(crate) fn effect_bytes(effect: &Effect) -> usize {
+    fn pairs(txn: &TxnEffect) -> usize {
+        let counts = txn.effects.iter().map(|effect| match effect {
+            OpEffect::Set { .. } | OpEffect::Deleted { .. } | OpEffect::Got(_) => 1,
+            OpEffect::RangeDeleted { prev: items, .. } | OpEffect::Listed(Page { items, .. }) => items.len(),
+            OpEffect::Txn(inner) => pairs(inner),
+        });
+        counts.sum()
+    }
+    let Effect::Txn(txn) = effect else { return 0 };
+    txn.size_bytes() + PAIR_OVERHEAD_BYTES * pairs(txn)
 }
 
 fn with_request_id(command: Command, request_id: Option<Once>) -> Result<Command, Error> {

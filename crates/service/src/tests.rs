@@ -5,7 +5,7 @@ use std::path::Path;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_actor::RequestOptions;
-use lograft_actor::tenants::Share;
+use lograft_actor::tenants::{Share, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
 use lograft_kv::{AccessChange, Attachment, Command, KeyRight, Role};
 use lograft_node::{ClientRequest, MemberStatus, RequestError};
@@ -14,7 +14,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::admission::Work;
+use crate::admission::{Account, Work};
 
 #[derive(Debug)]
 struct Isolated;
@@ -207,6 +207,23 @@ async fn the_keep_alives_of_one_user_leave_permits_for_those_of_another() {
     ann.shorten_timeout(Duration::from_millis(10));
     assert_eq!(fixture.service.keep_alive(&ann, lease).await.unwrap_err().reason, Reason::Overloaded);
     fixture.service.keep_alive(&fixture.context("root").await, lease).await.unwrap();
+}
+
+#[test]
+fn streams_take_nothing_from_calls_and_leave_memory_for_other_users() {
+    let admission = Admission::new(&Limits::default());
+    let reserve = |user, is_stream| {
+        let account = Account { tenant: Tenant::user(user), is_anonymous: false, is_stream };
+        admission.connect(Remote::default()).reserve(account, 0).unwrap()
+    };
+    let (mut responses, mut queued) = (Vec::new(), Vec::new());
+    for user in ["a", "b", "c", "d"] {
+        responses.extend(std::iter::from_fn(|| reserve(user, true).try_reserve_response(1 << 16)));
+    }
+    assert!(reserve("a", false).try_reserve_response(1 << 20).is_some());
+    let stream = reserve("a", true);
+    queued.extend(std::iter::from_fn(|| stream.reserve_queued(1 << 20).ok()));
+    assert!(reserve("b", true).reserve_queued(1 << 20).is_ok());
 }
 
 #[tokio::test]

@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::admission::Work;
 use crate::audit::AuditEvent;
+use crate::kv::effect_bytes;
+use crate::offload::scan_cost_bytes;
 use crate::principal::Denial;
 use crate::{Error, Reply, RequestContext, ResponsePermit, Service, WriteOutcome, lease};
 
@@ -96,17 +98,13 @@ impl Service {
         let permit = in_flight.filter(|_| is_settled).map(InFlight::finish);
         let response = result?;
         let ResponseBody::Applied(outcome) = response.body else { return Err(Error::unexpected_response()) };
-        if let Some(mut permit) = permit {
-            let bytes = outcome.effect.size_bytes();
-            if !context.reservation.covers(&permit, bytes) {
-                // The values have grown since the estimate. A result that waited for memory would not be counted.
-                drop(permit);
-                permit = context.reservation.try_reserve_response(bytes).ok_or_else(|| {
-                    let message = "outcome unknown: there is no memory for the result of the write: read the other \
-                                   responses, and send it again with the same request id";
-                    Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
-                })?;
-            }
+        if let Some(permit) = permit {
+            // The values may have grown since the estimate. A result that waited for memory would not be counted.
+            let permit = context.reservation.grow(permit, effect_bytes(&outcome.effect)).ok_or_else(|| {
+                let message = "outcome unknown: there is no memory for the result of the write: read the other \
+                               responses, and send it again with the same request id";
+                Error::new(Reason::Overloaded, message).with_outcome(WriteOutcome::Unknown)
+            })?;
             context.reservation.attach(permit);
         }
         Ok(Reply { header: response.header, value: outcome.effect })
@@ -180,9 +178,9 @@ fn inner(command: &Command) -> &Command {
     }
 }
 
-/// An upper bound on the keys and values that a transaction would return from `store`.
+/// An estimate of the bytes that a transaction would return from `store`.
 fn returned_bytes(store: &Store, txn: &Txn) -> usize {
-    let range_bytes = |range| usize::try_from(store.usage(range).bytes).unwrap_or(usize::MAX);
+    let range_bytes = |range| scan_cost_bytes(store, range);
     let operation_bytes = |operation| match operation {
         &Op::Get { ref key }
         | &Op::Set { ref key, prev_kv: true, .. }

@@ -48,6 +48,8 @@ reasons! {
     NotFound = "NOT_FOUND",
     /// This port does not serve the method.
     UnknownMethod = "UNKNOWN_METHOD",
+    /// The request is compressed with another algorithm than gzip.
+    UnsupportedEncoding = "UNSUPPORTED_ENCODING",
 
     /// Auth is enabled, and the request has no valid credentials.
     Unauthenticated = "UNAUTHENTICATED",

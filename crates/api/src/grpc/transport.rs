@@ -6,15 +6,19 @@
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
-use axum::http::{Request, Response};
+use axum::http::{HeaderMap, HeaderValue, Request, Response};
 use bytes::{Buf, Bytes};
 use futures_util::future::Map;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use lograft_actor::tasks::spawn;
 use lograft_node::limits::KIB;
 use lograft_service::{Error, Reason, Reservation};
@@ -23,8 +27,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, EncodeBuf};
 use tonic::codegen::Service;
+use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::server::Grpc;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::{Kind, Method, SizeLimit, deadline, error_response};
 use crate::call::{Admit, Call};
@@ -73,7 +78,8 @@ impl Incoming {
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
             let handler = Handler { call: Some(call), handler };
-            with_reason(grpc(method, max_bytes).unary(handler, request).await)
+            let grpc = Grpc::new(Codec::new(method)).accept_compressed(CompressionEncoding::Gzip);
+            with_reason(grpc.max_decoding_message_size(max_bytes).unary(handler, request).await)
         })
     }
 
@@ -89,11 +95,8 @@ impl Incoming {
         let method = self.method;
         self.exchange(0, move |mut call, parts, body| async move {
             let (request, max_bytes) = read_message(&mut call, method, parts, body).await?;
-            let handler = Handler {
-                call: Some(call),
-                handler: move |call, request| handler(call, request).map(to_wire),
-            };
-            with_reason(grpc(method, max_bytes).server_streaming(handler, request).await)
+            let request = decode(method, request, max_bytes)?.try_next().await?;
+            Ok(stream_response(handler(call, request.expect("the body has exactly one message")).await?))
         })
     }
 
@@ -109,12 +112,8 @@ impl Incoming {
         let method = self.method;
         self.exchange(0, move |call, parts, body| async move {
             let request = Request::from_parts(parts, read_ahead(body, call.context.reservation().clone()));
-            let max_bytes = method.limit.bytes(call.limits());
-            let handler = move |call, requests: Streaming<Req>| {
-                handler(call, requests.map_err(|status| from_status(&status)).boxed()).map(to_wire)
-            };
-            let handler = Handler { call: Some(call), handler };
-            Ok(grpc(method, max_bytes).streaming(handler, request).await.map(Body::new))
+            let requests = decode(method, request, method.limit.bytes(call.limits()))?;
+            Ok(stream_response(handler(call, requests).await?))
         })
     }
 
@@ -163,18 +162,64 @@ async fn call_standard_service(call: &Call, request: Request<Body>) -> Response<
 /// Replaces an error of tonic's own, which has no reason or outcome: it could not decompress the request.
 fn with_reason(response: Response<tonic::body::Body>) -> Result<Response<Body>, Error> {
     match Status::from_header_map(response.headers()) {
-        // The protocol prescribes the response to an unsupported encoding.
-        Some(status) if status.details().is_empty() && status.code() != Code::Unimplemented => {
-            Err(from_status(&status))
-        }
+        Some(status) if status.details().is_empty() => Err(from_status(&status)),
         Some(_) | None => Ok(response.map(Body::new)),
     }
 }
 
-fn to_wire<T: 'static>(
-    messages: Result<Messages<T>, Error>,
-) -> Result<BoxStream<'static, Result<T, Status>>, Error> {
-    Ok(messages?.map_err(|error| status(&error)).boxed())
+/// How the messages of a request may be compressed.
+fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding>, Error> {
+    match headers.get("grpc-encoding").map(HeaderValue::as_bytes) {
+        None | Some(b"identity") => Ok(None),
+        Some(b"gzip") => Ok(Some(CompressionEncoding::Gzip)),
+        Some(_) => Err(Error::rejected(
+            Reason::UnsupportedEncoding,
+            "unsupported grpc-encoding: use gzip or identity",
+        )),
+    }
+}
+
+fn decode<Req: Message + Default + 'static>(
+    method: &Method,
+    request: Request<Body>,
+    max_bytes: usize,
+) -> Result<Messages<Req>, Error> {
+    let (codec, encoding) = (Codec::<Req, ()>::new(method), encoding(request.headers())?);
+    let messages = Streaming::new_request(codec, request.into_body(), encoding, Some(max_bytes));
+    Ok(messages.map_err(|status| from_status(&status)).boxed())
+}
+
+/// Frames the messages of a response stream. tonic's encoder would keep its largest buffer until the stream ends, so
+/// every idle watch would hold memory that no reservation covers.
+fn stream_response<Resp: Message + 'static>(mut messages: Messages<Resp>) -> Response<Body> {
+    let (mut end, mut has_ended) = (None, false);
+    let frames = stream::poll_fn(move |context| {
+        let mut batch = Vec::new();
+        while end.is_none() && batch.len() < BATCH_BYTES {
+            match messages.poll_next_unpin(context) {
+                Poll::Ready(Some(Ok(message))) => {
+                    let length = message.encoded_len();
+                    batch.reserve_exact(PREFIX_BYTES + length);
+                    batch.push(0);
+                    batch.extend(u32::try_from(length).expect("messages have a size limit").to_be_bytes());
+                    message.encode_raw(&mut batch);
+                }
+                Poll::Ready(Some(Err(error))) => end = Some(status(&error)),
+                Poll::Ready(None) => end = Some(Status::ok("")),
+                Poll::Pending => break,
+            }
+        }
+        if !batch.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(Bytes::from(batch)))));
+        }
+        let Some(status) = &end else { return Poll::Pending };
+        let mut trailers = HeaderMap::new();
+        let is_first = !std::mem::replace(&mut has_ended, true);
+        Poll::Ready(is_first.then(|| status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))))
+    });
+    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    response
 }
 
 /// Reads the only message of a request. Also returns its size after decompression.
@@ -197,6 +242,7 @@ async fn read_message(
         Some((_, length, _)) => check_size(length),
         None => Ok(()),
     };
+    let is_gzip = encoding(&parts.headers)?.is_some();
     let received = call.read_body(&mut body.into_data_stream(), check).await?;
     let Some((is_compressed, _, message)) =
         split_prefix(&received).filter(|(_, length, rest)| rest.len() == *length)
@@ -205,7 +251,7 @@ async fn read_message(
     };
     let mut max_bytes = message.len();
     // A gzip stream ends with its uncompressed size. tonic then decompresses no more than that.
-    if let Some(size) = message.last_chunk().filter(|_| is_compressed) {
+    if let Some(size) = message.last_chunk().filter(|_| is_compressed && is_gzip) {
         let size = u32::from_le_bytes(*size) as usize;
         check_size(size)?;
         max_bytes = max_bytes.max(size);
@@ -236,7 +282,7 @@ fn read_ahead(body: Body, reservation: Reservation) -> Body {
             };
             let Some(frame) = frame else { return };
             let frame = frame.map_err(axum::Error::into_inner).and_then(|bytes| {
-                let reserve = || reservation.reserve_message(FRAME_OVERHEAD_BYTES + bytes.len());
+                let reserve = || reservation.reserve_queued(FRAME_OVERHEAD_BYTES + bytes.len());
                 let memory = (Arc::strong_count(&queued) > 1).then(reserve).transpose();
                 // A slice of the library's buffer would keep all of it.
                 Ok((
@@ -254,16 +300,6 @@ fn read_ahead(body: Body, reservation: Reservation) -> Body {
     Body::from_stream(UnboundedReceiverStream::new(frames).map_ok(|(bytes, ..)| bytes))
 }
 
-fn grpc<Req, Resp>(method: &Method, max_bytes: usize) -> Grpc<Codec<Req, Resp>>
-where
-    Req: Message + Default + 'static,
-    Resp: Message + 'static,
-{
-    Grpc::new(Codec { guard: method.guard, types: PhantomData })
-        .accept_compressed(CompressionEncoding::Gzip)
-        .max_decoding_message_size(max_bytes)
-}
-
 /// A handler as the service that tonic calls, once.
 struct Handler<H> {
     call: Option<Call>,
@@ -279,8 +315,8 @@ where
     type Error = Status;
     type Future = Map<F, fn(Result<Resp, Error>) -> Result<tonic::Response<Resp>, Status>>;
 
-    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> std::task::Poll<Result<(), Status>> {
-        std::task::Poll::Ready(Ok(()))
+    fn poll_ready(&mut self, _: &mut std::task::Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: tonic::Request<Req>) -> Self::Future {
@@ -294,6 +330,12 @@ where
 struct Codec<Req, Resp> {
     guard: Option<&'static Nesting>,
     types: PhantomData<fn() -> (Req, Resp)>,
+}
+
+impl<Req, Resp> Codec<Req, Resp> {
+    const fn new(method: &Method) -> Self {
+        Self { guard: method.guard, types: PhantomData }
+    }
 }
 
 impl<Req: Message + Default + 'static, Resp: Message + 'static> tonic::codec::Codec for Codec<Req, Resp> {

@@ -216,6 +216,11 @@ async fn the_size_limit_and_the_decode_guard_apply_after_decompression() {
             Reason::InvalidRequest,
         ),
         ("not gzip", compressed("Kv/Set", &[0; 32]), Reason::InvalidRequest),
+        (
+            "deflate",
+            RawRequest::grpc("Kv/Watch", framed(true, &fits)).header("grpc-encoding", "deflate"),
+            Reason::UnsupportedEncoding,
+        ),
         ("no encoding", RawRequest::grpc("Kv/Set", framed(true, &fits)), Reason::InvalidRequest),
     ] {
         let response = request.send(&port).await.read().await.unwrap();
@@ -262,8 +267,8 @@ async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
 
 #[tokio::test]
 async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
-    /// Half of a user's memory for streams.
-    const MAX_QUEUED_BYTES: usize = 96 * MIB;
+    /// A user's memory for streams.
+    const MAX_QUEUED_BYTES: usize = 192 * MIB;
     let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;
     let (response, mut body) = connection.begin(&RawRequest::grpc("Lease/KeepAlive", Vec::new())).await;
@@ -298,4 +303,54 @@ async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
     let trailers = response.trailers().await.unwrap().expect("a status");
     assert_eq!(reason(&Status::from_header_map(&trailers).unwrap()), Reason::Overloaded);
     released(&port).await;
+}
+
+#[tokio::test]
+async fn idle_anonymous_streams_leave_memory_for_probes() {
+    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let mut connection = Http2Connection::open(port.address).await;
+    let health = framed(false, &[]);
+    let watch = RawRequest::http(Protocol::Grpc, "POST", "/grpc.health.v1.Health/Watch", Vec::new())
+        .header("content-type", "application/grpc");
+    let mut streams = Vec::new();
+    // Large streams fill most of the allowance, and small ones the rest.
+    for request in [watch.clone().header("padding", &"p".repeat(48 * KIB)), watch] {
+        loop {
+            let (response, mut body) = connection.begin(&request).await;
+            let _ = body.send_data(health.clone().into(), true);
+            let response = response.await.unwrap();
+            if response.headers().contains_key(Status::GRPC_STATUS) {
+                break;
+            }
+            streams.push(response);
+        }
+    }
+    assert!(port.reserved_bytes() > 15 * MIB);
+    let livez =
+        RawRequest::http(Protocol::Http1, "GET", "/livez", Vec::new()).header("padding", &"p".repeat(KIB));
+    assert_eq!(livez.send(&port).await.read().await.unwrap().reason, None);
+}
+
+#[tokio::test]
+async fn empty_headers_count() {
+    let port = Port::open(patient_limits()).await;
+    let mut request = RawRequest::set(Protocol::Grpc, 1);
+    for _ in 0..1000 {
+        request.head.headers.append("a", http::HeaderValue::from_static(""));
+    }
+    let _exchange = request.begin(&port).await;
+    until("the headers are counted", || port.reserved_bytes() > 100 * KIB).await;
+}
+
+#[tokio::test]
+async fn a_page_of_tiny_pairs_counts_with_their_overhead() {
+    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    for key in 0..1000 {
+        let set = Command::Set { key: key.to_string().into(), value: Bytes::new(), if_mod_revision: None };
+        port.handle.request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();
+    }
+    let mut list = RawRequest::list(Protocol::Http2).send(&port).await;
+    list.read_head().await.unwrap();
+    let reserved_bytes = port.reserved_bytes();
+    assert!(reserved_bytes >= list.read().await.unwrap().body_bytes);
 }

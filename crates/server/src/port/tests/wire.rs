@@ -48,7 +48,7 @@ pub(super) fn framed(is_compressed: bool, message: &[u8]) -> Vec<u8> {
 #[derive(Clone, Debug)]
 pub(super) struct RawRequest {
     protocol: Protocol,
-    head: http::request::Parts,
+    pub(super) head: http::request::Parts,
     pub(super) body: Vec<u8>,
 }
 
