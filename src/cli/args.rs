@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::builder::OsStringValueParser;
 use clap::{Args, ValueEnum};
-use lograft_client::{HttpUrl, TlsFiles};
+use lograft_client::{HttpUrl, Options, TlsFiles};
 use lograft_config::parse_duration;
 use lograft_types::file;
 
@@ -69,8 +69,21 @@ impl ClientArgs {
         self.command_timeout.unwrap_or(DEFAULT_PATIENCE)
     }
 
+    /// The options of a client of these endpoints.
+    pub fn options(&self, endpoints: Vec<String>) -> Result<Options, Failure> {
+        Ok(Options {
+            endpoints,
+            token: self.token().map_err(|why| Failure::new(Code::InvalidInput, why))?,
+            insecure_token: self.insecure_token,
+            tls: self.tls(),
+            dial_timeout: self.dial_timeout,
+            command_timeout: self.patience(),
+            ..Options::default()
+        })
+    }
+
     /// The token, if there is one. It is no flag, because everybody on a machine can read those.
-    pub fn token(&self) -> Result<Option<String>, String> {
+    fn token(&self) -> Result<Option<String>, String> {
         let text = match &self.token_file {
             Some(path) => {
                 let read = file::read_to_string(path);
@@ -82,7 +95,7 @@ impl ClientArgs {
     }
 
     /// The files for TLS. An empty variable means that nothing is set.
-    pub fn tls(&self) -> TlsFiles {
+    fn tls(&self) -> TlsFiles {
         let path =
             |given: &Option<OsString>| given.as_ref().filter(|path| !path.is_empty()).map(PathBuf::from);
         TlsFiles { cacert: path(&self.cacert), cert: path(&self.own_cert), key: path(&self.own_key) }

@@ -33,36 +33,18 @@ Examples:
 A client with a certificate needs no token: its common name is the user. Tokens are only taken
 over TLS, or on the same machine. While rights are checked, there is always an operator.";
 
-#[derive(Debug, Args)]
-pub struct AuthArgs {
-    #[command(subcommand)]
-    verb: AuthVerb,
-}
-
 #[derive(Debug, Subcommand)]
-enum AuthVerb {
+pub enum AuthVerb {
     /// Check rights from now on
-    Enable(Plain),
+    Enable(ClientArgs),
     /// Let everybody do everything
-    Disable(Plain),
+    Disable(ClientArgs),
     /// Print all roles, users and tokens
-    Show(Plain),
-}
-
-#[derive(Debug, Args)]
-struct Plain {
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
-#[derive(Debug, Args)]
-pub struct RoleArgs {
-    #[command(subcommand)]
-    verb: RoleVerb,
+    Show(ClientArgs),
 }
 
 #[derive(Debug, Subcommand)]
-enum RoleVerb {
+pub enum RoleVerb {
     /// Add a role, or replace it
     Set {
         /// Its name
@@ -91,7 +73,7 @@ enum RoleVerb {
         client: ClientArgs,
     },
     /// Print all roles, and how much of their quotas is used
-    List(Plain),
+    List(ClientArgs),
     /// Remove a role, also from its users
     #[command(visible_alias = "rm")]
     Remove(NameArgs),
@@ -99,7 +81,7 @@ enum RoleVerb {
 
 /// What the users of a role may add to, until there is so much.
 #[derive(Clone, Copy, Debug, Args)]
-struct QuotaArgs {
+pub struct QuotaArgs {
     /// Its users add no key once there are so many that they may write
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..))]
     max_keys: Option<u64>,
@@ -115,21 +97,15 @@ struct QuotaArgs {
 }
 
 #[derive(Debug, Args)]
-struct NameArgs {
+pub struct NameArgs {
     /// The name
     name: String,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-#[derive(Debug, Args)]
-pub struct UserArgs {
-    #[command(subcommand)]
-    verb: UserVerb,
-}
-
 #[derive(Debug, Subcommand)]
-enum UserVerb {
+pub enum UserVerb {
     /// Add a user, or replace their roles
     Set {
         /// Their name: the common name of their certificate, if they have one
@@ -141,20 +117,14 @@ enum UserVerb {
     },
     /// Print the users, their roles, and how much of their quotas is used
     #[command(visible_alias = "ls")]
-    List(Plain),
+    List(ClientArgs),
     /// Remove a user with their tokens
     #[command(visible_alias = "rm")]
     Remove(NameArgs),
 }
 
-#[derive(Debug, Args)]
-pub struct TokenArgs {
-    #[command(subcommand)]
-    verb: TokenVerb,
-}
-
 #[derive(Debug, Subcommand)]
-enum TokenVerb {
+pub enum TokenVerb {
     /// Make a token for a user: nobody can print it again
     New {
         /// The user
@@ -168,7 +138,7 @@ enum TokenVerb {
         client: ClientArgs,
     },
     /// Print all tokens: not the secrets, but how they are known
-    List(Plain),
+    List(ClientArgs),
     /// Revoke a token: it names nobody any more
     #[command(visible_aliases = ["remove", "rm"])]
     Revoke {
@@ -193,26 +163,24 @@ fn life(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs a verb of `auth`.
-pub fn auth(args: &AuthArgs) -> Result<(), Failure> {
-    match &args.verb {
+pub fn auth(verb: &AuthVerb) -> Result<(), Failure> {
+    match verb {
         AuthVerb::Enable(args) => {
-            let client = client(&args.client)?;
+            let client = client(args)?;
             let shown = async {
                 client.change_auth(Change::Enabled(true)).await?;
                 Ok(client.show_auth().await?)
             };
-            output::print(&render::auth::enabled(args.client.write_out, run(shown, INTERRUPTED_WRITE)?))
+            output::print(&render::auth::enabled(args.write_out, run(shown, INTERRUPTED_WRITE)?))
         }
-        AuthVerb::Disable(args) => change(&args.client, Change::Enabled(false)),
-        AuthVerb::Show(args) => {
-            output::print(&render::auth::shown(args.client.write_out, show(&args.client)?))
-        }
+        AuthVerb::Disable(args) => change(args, Change::Enabled(false)),
+        AuthVerb::Show(args) => output::print(&render::auth::shown(args.write_out, show(args)?)),
     }
 }
 
 /// Runs a verb of `role`.
-pub fn role(args: &RoleArgs) -> Result<(), Failure> {
-    match &args.verb {
+pub fn role(verb: &RoleVerb) -> Result<(), Failure> {
+    match verb {
         &RoleVerb::Set {
             ref name,
             ref read,
@@ -245,30 +213,26 @@ pub fn role(args: &RoleArgs) -> Result<(), Failure> {
             let role = v1::Role { name, keys, operator, observer, backup, lease, quota, used: None };
             change(client, Change::SetRole(role))
         }
-        RoleVerb::List(args) => {
-            output::print(&render::auth::roles(args.client.write_out, show(&args.client)?))
-        }
+        RoleVerb::List(args) => output::print(&render::auth::roles(args.write_out, show(args)?)),
         RoleVerb::Remove(args) => change(&args.client, Change::RemoveRole(args.name.clone())),
     }
 }
 
 /// Runs a verb of `user`.
-pub fn user(args: &UserArgs) -> Result<(), Failure> {
-    match &args.verb {
+pub fn user(verb: &UserVerb) -> Result<(), Failure> {
+    match verb {
         UserVerb::Set { name, roles, client } => {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
         }
-        UserVerb::List(args) => {
-            output::print(&render::auth::users(args.client.write_out, show(&args.client)?))
-        }
+        UserVerb::List(args) => output::print(&render::auth::users(args.write_out, show(args)?)),
         UserVerb::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }
 }
 
 /// Runs a verb of `token`.
-pub fn token(args: &TokenArgs) -> Result<(), Failure> {
-    match &args.verb {
+pub fn token(verb: &TokenVerb) -> Result<(), Failure> {
+    match verb {
         TokenVerb::New { user, file, expires_in, client } => {
             let secret = token::new();
             let sha256 = token::digest(&secret).expect("it was just made");
@@ -301,9 +265,7 @@ pub fn token(args: &TokenArgs) -> Result<(), Failure> {
             }
             writeln!(created, "{secret}").map_err(unwritable)
         }
-        TokenVerb::List(args) => {
-            output::print(&render::auth::tokens(args.client.write_out, show(&args.client)?))
-        }
+        TokenVerb::List(args) => output::print(&render::auth::tokens(args.write_out, show(args)?)),
         TokenVerb::Revoke { token, client } => {
             let token = v1::Token { sha256: token.clone(), ..Default::default() };
             change(client, Change::RemoveToken(token))

@@ -113,10 +113,10 @@ impl Folders {
             return Err(format!("the folder {name} is for clients: choose another name for the node"));
         }
         // Before the folder is made, which takes the name.
-        let mut authority = Authority::open(&self.dir)?;
+        let authority = Authority::open(&self.dir)?;
         let clients = Authority::files(&self.dir.join(CLIENTS)).cert;
         let folder = self.folder(name, &[(&clients, CLIENTS_FILE)])?;
-        authority.writing_to(&folder).issue_node(name, hosts, valid)
+        Authority { dir: folder, ..authority }.issue_node(name, hosts, valid)
     }
 
     /// As [`Authority::issue_client`].
@@ -128,7 +128,7 @@ impl Folders {
             return Err(format!("the folder {name} is taken: choose another name for the client"));
         }
         let folder = self.folder(name, &[])?;
-        Authority::open(&self.dir.join(CLIENTS))?.writing_to(&folder).issue_client(name, valid)
+        Authority { dir: folder, ..Authority::open(&self.dir.join(CLIENTS))? }.issue_client(name, valid)
     }
 
     /// Makes a folder, with the certificate of the nodes' authority and these.
@@ -237,12 +237,6 @@ impl Authority {
         })?;
         let issuer = Issuer::from_ca_cert_der(&own, signing).map_err(|error| unfit(&cert, error))?;
         Ok(Self { issuer, dir: dir.to_owned() })
-    }
-
-    /// Writes new certificates there from now on.
-    fn writing_to(&mut self, dir: &Path) -> &Self {
-        self.dir = dir.to_owned();
-        self
     }
 
     /// Makes the certificate of a node, for both of its ports and for its links. Clients may reach it at its name, on its

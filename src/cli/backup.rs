@@ -5,7 +5,7 @@ mod render;
 use std::io::{IsTerminal, Write};
 use std::path::Path;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
 use lograft_client::Chunks;
 use lograft_config::ServerConfig;
@@ -14,8 +14,8 @@ use lograft_server::backup::restore::{RestoreError, restore as restore_into};
 use lograft_server::backup::source::STDIN;
 use lograft_server::backup::verify::{FileFacts, VerifyError, verify as verify_path};
 
-use crate::cli::args::check_symlinks;
-use crate::cli::command_line::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
+use crate::cli::args::{ClientArgs, check_symlinks};
+use crate::cli::command_line::{BackupArgs, RestoreArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
 use super::verbs::{client, run};
@@ -55,10 +55,10 @@ impl From<RestoreError> for Failure {
 }
 
 /// Makes a node write a database file.
-pub(super) fn snapshot(args: &SnapshotArgs) -> Result<(), Failure> {
-    let client = client(&args.client)?;
+pub(super) fn snapshot(args: &ClientArgs) -> Result<(), Failure> {
+    let client = client(args)?;
     let answer = run(async { Ok(client.snapshot().await?) }, "interrupted: the node goes on with the file")?;
-    output::print(&render::snapshot(args.client.write_out, answer))
+    output::print(&render::snapshot(args.write_out, answer))
 }
 
 /// Takes a backup.
@@ -117,7 +117,7 @@ async fn to_stdout(mut chunks: Chunks) -> Result<(), Failure> {
 
 /// Makes a data directory from a backup.
 pub(super) fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let config = ServerConfig::for_restore(&serve::layers_of(&args.settings.flags)?)?;
+    let config = ServerConfig::for_restore(&serve::layers(&args.settings.flags)?)?;
     refuse_terminal(&args.file)?;
     check_symlinks(&args.file)?;
     check_symlinks(&config.data_dir)?;
@@ -176,12 +176,7 @@ fn damage(path: &Path, parts: usize, damaged: usize, of_newer: usize) -> String 
     }
 }
 
-/// A progress bar in bytes, hidden if stderr is not a terminal.
+/// A progress bar in bytes.
 fn bar(name: &'static str) -> ProgressBar {
-    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-    let style =
-        ProgressStyle::with_template("{prefix:7} [{bar:40}] {percent:>3} %  {bytes} of {total_bytes}");
-    bar.set_style(style.expect("the template is sound").progress_chars("=> "));
-    bar.set_prefix(name);
-    bar
+    output::progress_bar(name, 0, "{prefix:7} [{bar:40}] {percent:>3} %  {bytes} of {total_bytes}")
 }

@@ -3,12 +3,10 @@
 mod render;
 
 use std::future::Future;
-use std::io::IsTerminal;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use lograft_bench::{Load, Part, Target};
@@ -18,7 +16,7 @@ use lograft_config::HttpUrl;
 use crate::cli::command_line::BenchArgs;
 use render::Report;
 
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, cannot_start, say};
 use super::output;
 
 /// How often the progress bar moves.
@@ -28,8 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
     let plan = args.plan()?;
     let connections = connections(args)?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Code::Error, format!("cannot start: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(cannot_start)?;
     let load = Load::new(plan.clone(), connections);
     let report = runtime.block_on(async {
         let mut report = Report { seed: plan.seed, ..Report::default() };
@@ -59,17 +56,8 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
 fn connections(args: &BenchArgs) -> Result<Vec<Client>, Failure> {
     let endpoints = args.client.endpoints.urls();
     let connect = |endpoint: &HttpUrl| {
-        let token = args.client.token().map_err(|why| Failure::new(Code::InvalidInput, why))?;
-        let options = Options {
-            token,
-            endpoints: vec![endpoint.endpoint()],
-            tls: args.client.tls(),
-            dial_timeout: args.client.dial_timeout,
-            command_timeout: args.client.patience(),
-            request_ids: args.request_ids,
-            insecure_token: args.client.insecure_token,
-        };
-        Ok(Client::new(&options)?)
+        let options = args.client.options(vec![endpoint.endpoint()])?;
+        Ok(Client::new(&Options { request_ids: args.request_ids, ..options })?)
     };
     endpoints.iter().cycle().take(args.connections()).map(connect).collect()
 }
@@ -89,10 +77,7 @@ async fn watched<T: Target, R>(
     part: impl Future<Output = R>,
 ) -> Result<R, Failure> {
     const STEPS: u64 = 1000;
-    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(STEPS) } else { ProgressBar::hidden() };
-    let style = ProgressStyle::with_template("{prefix:5} [{bar:40}] {percent:>3} %  {msg}");
-    bar.set_style(style.expect("the template is sound").progress_chars("=> "));
-    bar.set_prefix(name);
+    let bar = output::progress_bar(name, STEPS, "{prefix:5} [{bar:40}] {percent:>3} %  {msg}");
     let (begun, done_before) = (Instant::now(), load.done());
     let mut ticks = interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

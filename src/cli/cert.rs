@@ -27,14 +27,8 @@ The files of a node are never replaced by those of a client, nor the other way r
 
 Clients may reach a node at its name and at localhost in any case; --host adds other places.";
 
-#[derive(Debug, Args)]
-pub struct CertArgs {
-    #[command(subcommand)]
-    verb: CertVerb,
-}
-
 #[derive(Debug, Subcommand)]
-enum CertVerb {
+pub enum CertVerb {
     /// Make a certificate authority
     Ca {
         /// How long it is valid, in days
@@ -80,35 +74,35 @@ enum CertVerb {
 }
 
 #[derive(Debug, Args)]
-struct Place {
+pub struct Place {
     /// Where the authority's files are, and where the new ones go
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
 }
 
 #[derive(Debug, Args)]
-struct Hosts {
+pub struct Hosts {
     /// The addresses and host names at which clients reach it
     #[arg(long = "host", value_name = "HOST,…", value_delimiter = ',')]
     hosts: Vec<String>,
 }
 
 #[derive(Debug, Args)]
-struct Validity {
+pub struct Validity {
     /// How long it is valid, in days
     #[arg(long, value_name = "DAYS", default_value_t = VALID_DAYS.1, value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: u32,
 }
 
 /// Makes keys and certificates, and prints where they are.
-pub fn run(args: &CertArgs) -> Result<(), Failure> {
+pub fn run(verb: &CertVerb) -> Result<(), Failure> {
     let (CertVerb::Ca { place, .. }
     | CertVerb::Node { place, .. }
     | CertVerb::All { place, .. }
-    | CertVerb::Client { place, .. }) = &args.verb;
+    | CertVerb::Client { place, .. }) = verb;
     super::args::check_symlinks(&place.dir)?;
     // Once there are folders, the certificates belong there.
-    if let CertVerb::All { nodes, folders, hosts, place } = &args.verb
+    if let CertVerb::All { nodes, folders, hosts, place } = verb
         && (*folders || Folders::find(&place.dir).is_some())
     {
         let named = nodes.iter().try_for_each(|name| check_name(name));
@@ -117,7 +111,7 @@ pub fn run(args: &CertArgs) -> Result<(), Failure> {
         let line = |folder: &PathBuf| format!("wrote {}\n", folder.display());
         return output::print(&made.iter().map(line).collect::<String>());
     }
-    let made = make(&args.verb).map_err(|why| Failure::new(Code::InvalidInput, why))?;
+    let made = make(verb).map_err(|why| Failure::new(Code::InvalidInput, why))?;
     let line = |Pair { cert, key }: &Pair| format!("wrote {} and {}\n", cert.display(), key.display());
     output::print(&made.iter().map(line).collect::<String>())
 }

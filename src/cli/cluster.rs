@@ -16,7 +16,6 @@ mod plan;
 
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +23,11 @@ use std::time::Duration;
 use futures_util::future;
 use humantime::format_duration;
 use lograft_storage::Directory;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
-use super::exit::{Code, Failure};
+use super::exit::{Code, Failure, cannot_start};
 use super::output::{self, quoted};
+use super::signals::Signals;
 use crate::cli::args::check_symlinks;
 use crate::cli::command_line::ClusterArgs;
 use child::{Event, Keeper, Stop};
@@ -54,8 +53,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     plan.certify().map_err(failure)?;
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
     plan.found().map_err(failure)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Code::Error, format!("cannot start: {error}")))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     runtime.block_on(supervise(Arc::new(plan), is_new, !args.no_restart))
 }
 
@@ -74,9 +72,8 @@ fn lock(dir: &Path) -> Result<File, Failure> {
 }
 
 async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), Failure> {
-    let cannot = |error: io::Error| Failure::new(Code::Error, format!("cannot start: {error}"));
-    let mut signals = Signals::new().map_err(cannot)?;
-    let executable = std::env::current_exe().map_err(cannot)?;
+    let mut signals = Signals::without_hangup().map_err(cannot_start)?;
+    let executable = std::env::current_exe().map_err(cannot_start)?;
     tell(&format!("nodes: {}; what they say is in {}", plan.nodes.len(), plan.logs()));
     systemd::ready(&format!("keeps {} nodes running; what they say is in {}", plan.nodes.len(), plan.logs()));
     let (events, mut happened) = mpsc::channel(64);
@@ -99,7 +96,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
     let mut failed = BTreeSet::new();
     let result = loop {
         tokio::select! {
-            () = signals.next() => break Ok(()),
+            _ = signals.any() => break Ok(()),
             Some(event) = happened.recv() => {
                 ready |= matches!(event, Event::Ready);
                 if let (false, Some((node, failure))) = (ready, failed_to_start(&plan, &event)) {
@@ -125,7 +122,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
     loop {
         tokio::select! {
             _ = &mut ended => break,
-            () = signals.next() => { stop.send_replace(Stop::AtOnce); }
+            _ = signals.any() => { stop.send_replace(Stop::AtOnce); }
         }
     }
     if result.is_ok() {
@@ -142,25 +139,6 @@ fn failed_to_start(plan: &Plan, event: &Event) -> Option<(usize, Failure)> {
     let why = said.map_or_else(|| reason.clone(), str::to_owned);
     let failure = Failure::new(Code::Error, format!("{name} could not start, so nothing runs: {why}"));
     Some((*node, failure))
-}
-
-/// SIGINT and SIGTERM.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    fn new() -> io::Result<Self> {
-        Ok(Self { interrupt: signal(SignalKind::interrupt())?, terminate: signal(SignalKind::terminate())? })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-        }
-    }
 }
 
 /// Prints a line of news. The cluster goes on even if nobody reads it.

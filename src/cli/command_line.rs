@@ -21,19 +21,18 @@ use backup::{BACKUP_NOTES, RESTORE_NOTES, VERIFY_NOTES};
 use bench::BENCH_NOTES;
 use doctor::DOCTOR_NOTES;
 
-pub use backup::{BackupArgs, RestoreArgs, SnapshotArgs, VerifyArgs};
+pub use backup::{BackupArgs, RestoreArgs, VerifyArgs};
 pub use bench::BenchArgs;
 pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
 
-use super::auth::{AUTH_NOTES, AuthArgs, RoleArgs, TokenArgs, UserArgs};
-use super::cert::{CERT_NOTES, CertArgs};
+use super::auth::{AUTH_NOTES, AuthVerb, RoleVerb, TokenVerb, UserVerb};
+use super::cert::{CERT_NOTES, CertVerb};
 use super::keys::KeyVerb;
-use super::lease::{LEASE_NOTES, LeaseArgs};
+use super::lease::{LEASE_NOTES, LeaseVerb};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
-use super::member::{MEMBER_NOTES, MemberArgs};
-use super::top::TopArgs;
+use super::member::{MEMBER_NOTES, MemberVerb};
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
@@ -182,8 +181,8 @@ pub enum Verb {
     #[command(after_help = format!("{WATCH_NOTES}\n\n{EXIT_CODES}"))]
     Watch(WatchArgs),
     /// Grant leases, keep them alive, end them
-    #[command(after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
-    Lease(LeaseArgs),
+    #[command(subcommand, after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
+    Lease(LeaseVerb),
     /// Run a command while nobody else has the lock
     #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
@@ -200,7 +199,7 @@ pub enum Verb {
     Health(StatusArgs),
     /// Show the members, their latencies and what happens, live in the terminal
     #[command(after_help = EXIT_CODES)]
-    Top(TopArgs),
+    Top(ClientArgs),
     /// Look at the cluster, and at a node's directory and disk, and say what is wrong and what to do
     #[command(after_help = format!("{DOCTOR_NOTES}\n\n{EXIT_CODES}"))]
     Doctor(DoctorArgs),
@@ -208,15 +207,15 @@ pub enum Verb {
     #[command(after_help = format!("{MOVE_LEADER_NOTES}\n\n{EXIT_CODES}"))]
     MoveLeader(MoveLeaderArgs),
     /// List, add, remove or replace members
-    #[command(after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
-    Member(MemberArgs),
+    #[command(subcommand, after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
+    Member(MemberVerb),
     /// Put a load on the cluster, and print throughput and latencies
     #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
     Bench(BenchArgs),
     /// Make a node write a database file now; prints its index, keys and size
     #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
-    Snapshot(SnapshotArgs),
+    Snapshot(ClientArgs),
     /// Take a backup of the whole cluster from a node
     #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
@@ -228,20 +227,20 @@ pub enum Verb {
     #[command(after_help = format!("{VERIFY_NOTES}\n\n{EXIT_CODES}"))]
     Verify(VerifyArgs),
     /// Check rights, or stop that, and print all roles and users
-    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Auth(AuthArgs),
+    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Auth(AuthVerb),
     /// Add or remove roles, which say what their users may do
-    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Role(RoleArgs),
+    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Role(RoleVerb),
     /// Add or remove users
-    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    User(UserArgs),
+    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    User(UserVerb),
     /// Make or remove tokens, which name a user
-    #[command(after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Token(TokenArgs),
+    #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
+    Token(TokenVerb),
     /// Make keys and certificates for TLS
-    #[command(after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
-    Cert(CertArgs),
+    #[command(subcommand, after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
+    Cert(CertVerb),
     /// Print the log of a stopped node as JSON, one entry per line
     #[command(after_help = EXIT_CODES)]
     Log(LogArgs),
@@ -346,11 +345,7 @@ const EXIT_ON_STDIN_EOF: &str = "exit-on-stdin-eof";
 
 impl FromArgMatches for ServeArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
-        let flags = names
-            .filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone())))
-            .collect();
-        Ok(Self { flags, exit_on_stdin_eof: matches.get_flag(EXIT_ON_STDIN_EOF) })
+        Ok(Self { flags: given_settings(matches), exit_on_stdin_eof: matches.get_flag(EXIT_ON_STDIN_EOF) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -373,6 +368,12 @@ impl Args for ServeArgs {
     fn augment_args_for_update(command: Command) -> Command {
         Self::augment_args(command)
     }
+}
+
+/// The settings that have a flag on the command line, each with its value.
+fn given_settings(matches: &ArgMatches) -> Vec<(String, String)> {
+    let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
+    names.filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone()))).collect()
 }
 
 /// The flag that names the configuration file.
@@ -449,7 +450,7 @@ mod tests {
     fn the_verbs_of_member_take_the_flags_of_the_client_verbs_anywhere() {
         let text = |arguments: &[&str]| {
             let Verb::Member(args) = read(arguments).unwrap().verb else { panic!("not of members") };
-            let client = args.verb.client();
+            let client = args.client();
             let endpoints: Vec<_> = client.endpoints.urls().iter().map(ToString::to_string).collect();
             (endpoints.join(","), client.write_out)
         };
@@ -490,7 +491,7 @@ mod tests {
     #[test]
     fn a_node_may_take_longer_to_write_a_file_than_to_answer() {
         let timeout = |arguments: &[&str]| match read(arguments).unwrap().verb {
-            Verb::Snapshot(args) => args.client.patience().as_secs(),
+            Verb::Snapshot(args) => args.patience().as_secs(),
             Verb::Backup(args) => args.client.patience().as_secs(),
             other => panic!("{other:?}"),
         };

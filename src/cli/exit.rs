@@ -61,7 +61,6 @@ impl From<ConfigError> for Failure {
         let code = match &error {
             ConfigError::Unreadable { .. }
             | ConfigError::File { .. }
-            | ConfigError::UnknownKey { .. }
             | ConfigError::Invalid { .. }
             | ConfigError::Contradiction(_) => Code::BadArguments,
             // The arguments themselves are valid.
@@ -87,6 +86,11 @@ impl std::fmt::Display for Failure {
 }
 
 impl std::error::Error for Failure {}
+
+/// The process lacks what it needs to do anything: a runtime, or handlers for signals.
+pub fn cannot_start(error: std::io::Error) -> Failure {
+    Failure::new(Code::Error, format!("cannot start: {error}"))
+}
 
 /// The error and its causes, without repeating any: some errors have their cause in the middle of a sentence.
 fn with_causes(error: &anyhow::Error) -> String {

@@ -35,19 +35,18 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
         Verb::Cluster(args) => cluster(&args),
         Verb::Key(verb) => client(verb.client()),
         Verb::Status(args) | Verb::Health(args) => client(&args.client),
-        Verb::Top(args) => client(&args.client),
+        Verb::Top(args) | Verb::Snapshot(args) => client(&args),
         Verb::Bench(args) => {
             super::bench::check_plan(&args);
             client(&args.client)
         }
-        Verb::Member(args) => client(args.verb.client()),
+        Verb::Member(verb) => client(verb.client()),
         Verb::MoveLeader(args) => client(&args.client),
         Verb::Txn(args) => client(&args.client),
         Verb::Watch(args) => client(&args.client),
-        Verb::Lease(args) => client(args.client()),
+        Verb::Lease(verb) => client(verb.client()),
         Verb::Lock(args) => client(&args.client),
         Verb::Elect(args) => client(&args.client),
-        Verb::Snapshot(args) => client(&args.client),
         Verb::Backup(args) => client(&args.client),
         Verb::Restore(args) => settings(&args.settings.flags),
         Verb::Auth(_) | Verb::Role(_) | Verb::User(_) | Verb::Token(_) => "auth",

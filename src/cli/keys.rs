@@ -44,6 +44,7 @@ impl KeyVerb {
     }
 
     /// The flags that all client verbs have.
+    #[cfg(any(test, fuzzing))]
     pub fn client(&self) -> &ClientArgs {
         match self {
             Self::Get(args) => &args.client,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
@@ -27,14 +27,8 @@ A lease lives on while the cluster changes its leader. Who keeps it alive is tol
 /// How long to wait after a keep-alive that has failed.
 const RETRY: Duration = Duration::from_millis(100);
 
-#[derive(Debug, Args)]
-pub struct LeaseArgs {
-    #[command(subcommand)]
-    what: LeaseVerb,
-}
-
 #[derive(Debug, Subcommand)]
-enum LeaseVerb {
+pub enum LeaseVerb {
     /// Make a lease; prints its id
     Grant {
         /// How long it lives without a keep-alive, such as 10s
@@ -83,14 +77,14 @@ enum LeaseVerb {
     },
 }
 
-impl LeaseArgs {
+impl LeaseVerb {
     pub const fn client(&self) -> &ClientArgs {
-        match &self.what {
-            LeaseVerb::Grant { client, .. }
-            | LeaseVerb::Revoke { client, .. }
-            | LeaseVerb::KeepAlive { client, .. }
-            | LeaseVerb::Ttl { client, .. }
-            | LeaseVerb::List { client } => client,
+        match self {
+            Self::Grant { client, .. }
+            | Self::Revoke { client, .. }
+            | Self::KeepAlive { client, .. }
+            | Self::Ttl { client, .. }
+            | Self::List { client } => client,
         }
     }
 }
@@ -100,10 +94,10 @@ pub fn ttl(text: &str) -> Result<Duration, String> {
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(9_000_000_000))
 }
 
-pub fn run_verb(args: &LeaseArgs) -> Result<(), Failure> {
-    let of = args.client();
+pub fn run_verb(verb: &LeaseVerb) -> Result<(), Failure> {
+    let of = verb.client();
     let client = client(of)?;
-    match &args.what {
+    match verb {
         LeaseVerb::Grant { ttl, id, name, .. } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone() };

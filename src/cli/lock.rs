@@ -1,7 +1,7 @@
 //! `lograft lock` and `lograft elect`.
 
 use std::ffi::OsString;
-use std::future::{Future, pending};
+use std::future::Future;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{ExitStatus, Stdio};
@@ -11,17 +11,15 @@ use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Lock};
-use lograft_os::process::{
-    end_with_this_thread, has_group, ignores_hangup, kill_group, terminate, terminate_group,
-};
+use lograft_os::process::{end_with_this_thread, has_group, kill_group, terminate, terminate_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{sleep, timeout};
 
 use super::args::{ClientArgs, Format};
 use super::exit::{Code, Failure, say};
 use super::keys::bytes;
+use super::signals::{Signals, has_terminal};
 use super::verbs::{client, over, run, run_to_its_end};
 use super::{lease, output, render};
 use lograft_client::v1;
@@ -94,47 +92,16 @@ pub struct ElectArgs {
     pub client: ClientArgs,
 }
 
-/// Ctrl-C, SIGTERM or SIGHUP. The last one says nothing below `nohup`.
-struct Stop {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Option<Signal>,
-}
-
-impl Stop {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| {
-            signal(kind)
-                .map_err(|error| Failure::new(Code::Error, format!("cannot wait for signals: {error}")))
-        };
-        let hangup = (!ignores_hangup()).then(|| listen(SignalKind::hangup())).transpose()?;
-        Ok(Self {
-            interrupt: listen(SignalKind::interrupt())?,
-            terminate: listen(SignalKind::terminate())?,
-            hangup,
-        })
-    }
-
-    async fn wait(&mut self) {
-        let hung_up = async {
-            match &mut self.hangup {
-                Some(hangup) => drop(hangup.recv().await),
-                None => pending().await,
-            }
-        };
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            () = hung_up => {}
-        }
-    }
+/// Listens for Ctrl-C, SIGTERM and SIGHUP.
+fn signals() -> Result<Signals, Failure> {
+    Signals::install().map_err(|error| Failure::new(Code::Error, format!("cannot wait for signals: {error}")))
 }
 
 /// Waits for a lock, and runs a command while it is held.
 pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let ended = run_to_its_end(async {
-        let mut stop = Stop::new()?;
+        let mut stop = signals()?;
         let queue = || client.queue(&args.name, Bytes::new(), args.ttl);
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
         let Some((program, arguments)) = args.command.split_first() else {
@@ -151,7 +118,7 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
         end_with_this_thread(command.as_std_mut());
         // What a script has started ends with it. At a terminal, the command belongs to the group in front: only that may read
         // from it, and Ctrl-Z has to stop both.
-        let is_alone = std::fs::File::open("/dev/tty").is_err();
+        let is_alone = !has_terminal();
         if is_alone {
             command.process_group(0);
         }
@@ -179,7 +146,7 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
 async fn take<Q: Future<Output = Result<Lock, Error>>>(
     queue: impl Fn() -> Q,
     patience: Option<Duration>,
-    stop: &mut Stop,
+    stop: &mut Signals,
 ) -> Result<Lock, Failure> {
     let mut given_up = pin!(give_up(patience, stop));
     let mut was_in_line = false;
@@ -238,13 +205,13 @@ fn unanswered(why: Failure) -> Failure {
 }
 
 /// Returns why nobody waits any longer.
-async fn give_up(patience: Option<Duration>, stop: &mut Stop) -> Failure {
+async fn give_up(patience: Option<Duration>, stop: &mut Signals) -> Failure {
     tokio::select! {
         () = over(patience) => {
             let waited = patience.unwrap_or_default();
             Failure::new(Code::NotItsTurn, format!("given up after {waited:?}: others were first"))
         }
-        () = stop.wait() => Failure::new(Code::Interrupted, ""),
+        _ = stop.any() => Failure::new(Code::Interrupted, ""),
     }
 }
 
@@ -253,7 +220,7 @@ async fn run_locked(
     mut child: Child,
     is_alone: bool,
     lock: &Lock,
-    stop: &mut Stop,
+    stop: &mut Signals,
 ) -> Result<ExitStatus, Failure> {
     let cannot = |error| Failure::new(Code::Error, format!("cannot wait for the command: {error}"));
     let pid = child.id().expect("nobody has waited for it");
@@ -266,7 +233,7 @@ async fn run_locked(
             }
         }
         () = lock.lost() => say(&format!("the lock is lost: {}: the command is told to end", why_lost(lock))),
-        () = stop.wait() => {}
+        _ = stop.any() => {}
     }
     // If it has just ended, there is nobody to tell.
     let _ = if is_alone { terminate_group(pid) } else { terminate(pid) };
@@ -310,7 +277,7 @@ impl Sentinel {
 }
 
 /// Keeps a lock until it is lost or somebody ends the program.
-async fn hold(lock: Lock, stop: &mut Stop) -> Result<(), Failure> {
+async fn hold(lock: Lock, stop: &mut Signals) -> Result<(), Failure> {
     tokio::select! {
         () = lock.lost() => {
             let why = format!("it is lost: {}", why_lost(&lock));
@@ -318,7 +285,7 @@ async fn hold(lock: Lock, stop: &mut Stop) -> Result<(), Failure> {
             let _ = timeout(LAST_REQUEST, release(lock)).await;
             Err(Failure::new(Code::Error, why))
         }
-        () = stop.wait() => {
+        _ = stop.any() => {
             release(lock).await;
             Ok(())
         }
@@ -351,7 +318,7 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let Some(value) = &args.value else { return observe(&client, args) };
     run_to_its_end(async {
-        let mut stop = Stop::new()?;
+        let mut stop = signals()?;
         let queue = || client.queue(&args.name, bytes(value), args.ttl);
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
         let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };

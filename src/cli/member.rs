@@ -48,12 +48,6 @@ The URLs take the place of those that the member had. Move its data directory al
 const PROMOTE_NOTES: &str = "\
 For a member that was added with --no-auto-promote. It is refused while the member has not caught up.";
 
-#[derive(Debug, Args)]
-pub struct MemberArgs {
-    #[command(subcommand)]
-    pub verb: MemberVerb,
-}
-
 /// The verbs of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberVerb {
@@ -65,10 +59,10 @@ pub enum MemberVerb {
     Add(AddArgs),
     /// Give a learner a vote
     #[command(after_help = format!("{PROMOTE_NOTES}\n\n{EXIT_CODES}"))]
-    Promote(PromoteArgs),
+    Promote(OneMemberArgs),
     /// Remove a member
     #[command(after_help = format!("{REMOVE_NOTES}\n\n{EXIT_CODES}"), visible_alias = "rm")]
-    Remove(RemoveArgs),
+    Remove(OneMemberArgs),
     /// Change how the other members reach a member
     #[command(after_help = format!("{UPDATE_NOTES}\n\n{EXIT_CODES}"))]
     Update(UpdateArgs),
@@ -77,14 +71,14 @@ pub enum MemberVerb {
     Replace(ReplaceArgs),
 }
 
+#[cfg(any(test, fuzzing))]
 impl MemberVerb {
     /// The flags of the client verbs.
     pub fn client(&self) -> &ClientArgs {
         match self {
             Self::List(args) => &args.client,
             Self::Add(args) => &args.client,
-            Self::Promote(args) => &args.client,
-            Self::Remove(args) => &args.client,
+            Self::Promote(args) | Self::Remove(args) => &args.client,
             Self::Update(args) => &args.client,
             Self::Replace(args) => &args.client,
         }
@@ -114,15 +108,7 @@ pub struct AddArgs {
 }
 
 #[derive(Debug, Args)]
-pub struct PromoteArgs {
-    /// The name or id of the member
-    member: String,
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
-#[derive(Debug, Args)]
-pub struct RemoveArgs {
+pub struct OneMemberArgs {
     /// The name or id of the member
     member: String,
     #[command(flatten)]
@@ -154,8 +140,8 @@ pub struct ReplaceArgs {
 }
 
 /// Runs a verb of `member`.
-pub fn member(args: &MemberArgs) -> Result<(), Failure> {
-    match &args.verb {
+pub fn member(verb: &MemberVerb) -> Result<(), Failure> {
+    match verb {
         MemberVerb::List(args) => list(args),
         MemberVerb::Add(args) => {
             let client = client(&args.client)?;

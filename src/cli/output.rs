@@ -1,10 +1,11 @@
-//! What goes to stdout.
+//! What goes to stdout, and progress bars.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use indicatif::{ProgressBar, ProgressStyle};
 use lograft_types::file::check_symlinks;
 use tokio::io::Interest;
 use tokio::net::unix::pipe;
@@ -78,6 +79,15 @@ pub fn visible(text: &str, except: &str) -> String {
         if c.is_control() && !except.contains(c) { c.escape_default().to_string() } else { c.to_string() }
     };
     text.chars().map(escape).collect()
+}
+
+/// A progress bar on stderr, hidden if that is not a terminal.
+pub fn progress_bar(name: &'static str, length: u64, template: &str) -> ProgressBar {
+    let bar = if std::io::stderr().is_terminal() { ProgressBar::new(length) } else { ProgressBar::hidden() };
+    let style = ProgressStyle::with_template(template).expect("the template is sound");
+    bar.set_style(style.progress_chars("=> "));
+    bar.set_prefix(name);
+    bar
 }
 
 /// Quotes a word for a shell, if it needs that.

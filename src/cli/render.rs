@@ -1,7 +1,7 @@
 //! Answers as bare lines, JSON and tables. Bare lines have keys and values byte for byte. The JSON documents have the
 //! fields of the HTTP interface.
 
-use comfy_table::{Table, presets};
+use comfy_table::{Row, Table, presets};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -37,9 +37,8 @@ pub fn set(format: Format, answer: v1::SetResponse) -> Vec<u8> {
         Format::Json => line(&answer).into(),
         Format::Table => {
             let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-            let mut table = table(&["RESULT", "REVISION"]);
-            table.add_row(["OK".to_owned(), revision.to_string()]);
-            format!("{table}\n{}", previous(answer.prev_kv.as_slice())).into()
+            let table = table(&["RESULT", "REVISION"], [["OK".to_owned(), revision.to_string()]]);
+            (table + &previous(answer.prev_kv.as_slice())).into()
         }
     }
 }
@@ -104,18 +103,11 @@ pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
             lines.collect()
         }
         Format::Table => {
-            let mut table = table(&["EVENT", "KEY", "VALUE", "REVISION"]);
-            for event in &response.events {
-                let kv = kv(event);
-                let revision = kv.mod_revision.to_string();
-                table.add_row([
-                    event.r#type().as_str_name(),
-                    &cell(kv.raw_key()),
-                    &cell(kv.raw_value()),
-                    &revision,
-                ]);
-            }
-            format!("{table}\n").into()
+            let rows = response.events.iter().map(|event| {
+                let (kind, kv) = (event.r#type().as_str_name(), kv(event));
+                [kind.to_owned(), cell(kv.raw_key()), cell(kv.raw_value()), kv.mod_revision.to_string()]
+            });
+            table(&["EVENT", "KEY", "VALUE", "REVISION"], rows).into()
         }
     }
 }
@@ -127,9 +119,7 @@ pub fn moved(format: Format, answer: v1::TransferLeadershipResponse) -> String {
         Format::Json => line(&answer),
         Format::Table => {
             let term = answer.header.as_ref().map_or(0, |header| header.term);
-            let mut table = table(&["LEADER", "TERM"]);
-            table.add_row([answer.leader, term.to_string()]);
-            format!("{table}\n")
+            table(&["LEADER", "TERM"], [[answer.leader, term.to_string()]])
         }
     }
 }
@@ -170,7 +160,7 @@ pub fn members_changed(format: Format, changed: v1::MemberChangeResponse, comman
 }
 
 fn member_table(list: &v1::MemberListResponse) -> String {
-    let mut table = table(&[
+    let head = [
         "ID",
         "NAME",
         "ROLE",
@@ -182,13 +172,13 @@ fn member_table(list: &v1::MemberListResponse) -> String {
         "MATCH",
         "LAG",
         "WAITS FOR",
-    ]);
-    for member in &list.members {
+    ];
+    let rows = list.members.iter().map(|member| {
         let (matched, lag) = match lag(list, member) {
             Some(lag) => (member.match_index.to_string(), lag.to_string()),
             None => (String::new(), String::new()),
         };
-        table.add_row([
+        [
             id_text(member.id),
             member.name.clone(),
             member_role(member).to_owned(),
@@ -200,9 +190,9 @@ fn member_table(list: &v1::MemberListResponse) -> String {
             matched,
             lag,
             member.waits_for.clone(),
-        ]);
-    }
-    format!("{table}\n")
+        ]
+    });
+    table(&head, rows)
 }
 
 fn member_line(list: &v1::MemberListResponse, member: &v1::Member) -> String {
@@ -269,17 +259,14 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
     match format {
         Format::Simple => good().map(|(endpoint, answer)| status_line(endpoint, answer)).collect(),
         Format::Json => {
-            let documents: Vec<Value> = answers
-                .iter()
-                .map(|(endpoint, answer)| match answer {
-                    Ok(answer) => json!({"endpoint": endpoint, "status": answer}),
-                    Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
-                })
-                .collect();
-            line(&json!(documents))
+            let documents = answers.iter().map(|(endpoint, answer)| match answer {
+                Ok(answer) => json!({"endpoint": endpoint, "status": answer}),
+                Err(error) => json!({"endpoint": endpoint, "error": error.to_string()}),
+            });
+            line(&documents.collect::<Value>())
         }
         Format::Table => {
-            let mut table = table(&[
+            let head = [
                 "ENDPOINT",
                 "NAME",
                 "ROLE",
@@ -294,14 +281,13 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                 "DATABASE BYTES",
                 "DISK",
                 "VERSION",
-            ]);
-            for (endpoint, answer) in answers {
+            ];
+            let rows = answers.iter().map(|(endpoint, answer)| {
                 let Ok(answer) = answer else {
                     let name = good().find_map(|(_, other)| name_of(endpoint, other));
-                    table.add_row([endpoint.clone(), name.unwrap_or_default(), "unreachable".to_owned()]);
-                    continue;
+                    return vec![endpoint.clone(), name.unwrap_or_default(), "unreachable".to_owned()];
                 };
-                table.add_row([
+                vec![
                     endpoint.clone(),
                     answer.name.clone(),
                     answer.role.clone(),
@@ -316,9 +302,9 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                     answer.database_size_bytes.to_string(),
                     disk(answer, good().map(|(_, other)| other)).to_owned(),
                     answer.version.clone(),
-                ]);
-            }
-            format!("{table}\n")
+                ]
+            });
+            table(&head, rows)
         }
     }
 }
@@ -359,11 +345,10 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
         }
         Format::Json => line(&findings),
         Format::Table => {
-            let mut table = table(&["GRADE", "MEMBER", "FINDING"]);
-            for finding in findings {
-                table.add_row([grade(finding), finding.member.as_deref().unwrap_or_default(), &finding.text]);
-            }
-            format!("{table}\n")
+            let rows = findings
+                .iter()
+                .map(|found| [grade(found), found.member.as_deref().unwrap_or_default(), &found.text]);
+            table(&["GRADE", "MEMBER", "FINDING"], rows)
         }
     }
 }
@@ -384,22 +369,18 @@ pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Err
             answers.iter().map(line).collect()
         }
         Format::Json => {
-            let documents: Vec<Value> = answers
-                .iter()
-                .map(|(endpoint, answer)| match answer {
-                    Ok(_) => json!({"endpoint": endpoint, "health": true}),
-                    Err(error) => json!({"endpoint": endpoint, "health": false, "error": error.to_string()}),
-                })
-                .collect();
-            line(&json!(documents))
+            let documents = answers.iter().map(|(endpoint, answer)| match answer {
+                Ok(_) => json!({"endpoint": endpoint, "health": true}),
+                Err(error) => json!({"endpoint": endpoint, "health": false, "error": error.to_string()}),
+            });
+            line(&documents.collect::<Value>())
         }
         Format::Table => {
-            let mut table = table(&["ENDPOINT", "HEALTH", "ERROR"]);
-            for (endpoint, answer) in answers {
+            let rows = answers.iter().map(|(endpoint, answer)| {
                 let (health, why) = words(answer);
-                table.add_row([endpoint.clone(), health.to_owned(), why]);
-            }
-            format!("{table}\n")
+                [endpoint.clone(), health.to_owned(), why]
+            });
+            table(&["ENDPOINT", "HEALTH", "ERROR"], rows)
         }
     }
 }
@@ -435,7 +416,7 @@ pub fn leader_name(answer: &v1::StatusResponse) -> String {
     leader.map_or_else(|| id_text(answer.leader_id), |member| member.name.clone())
 }
 
-fn term(answer: &v1::StatusResponse) -> u64 {
+pub fn term(answer: &v1::StatusResponse) -> u64 {
     answer.header.as_ref().map_or(0, |header| header.term)
 }
 
@@ -448,9 +429,7 @@ fn number(number: u64) -> Vec<u8> {
 }
 
 fn number_table(name: &str, number: u64) -> String {
-    let mut table = table(&[name]);
-    table.add_row([number.to_string()]);
-    format!("{table}\n")
+    table(&[name], [[number]])
 }
 
 fn previous(kvs: &[v1::KeyValue]) -> String {
@@ -465,8 +444,7 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
     if !keys_only {
         head.insert(1, "VALUE");
     }
-    let mut table = table(&head);
-    for kv in kvs {
+    let rows = kvs.iter().map(|kv| {
         let mut row = vec![
             cell(kv.raw_key()),
             kv.create_revision.to_string(),
@@ -476,9 +454,9 @@ fn kv_table(kvs: &[v1::KeyValue], keys_only: bool) -> String {
         if !keys_only {
             row.insert(1, cell(kv.raw_value()));
         }
-        table.add_row(row);
-    }
-    format!("{table}\n")
+        row
+    });
+    table(&head, rows)
 }
 
 /// Stored bytes in a table.
@@ -486,11 +464,14 @@ fn cell(bytes: &[u8]) -> String {
     visible(&String::from_utf8_lossy(bytes), "")
 }
 
-/// An empty table.
-pub fn table(head: &[&str]) -> Table {
+/// A table, which ends with a line break.
+pub fn table(head: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) -> String {
     let mut table = Table::new();
     table.load_style(presets::ASCII_FULL_CONDENSED).set_header(head.iter().copied());
-    table
+    for row in rows {
+        table.add_row(row);
+    }
+    format!("{table}\n")
 }
 
 /// A document in one line.

@@ -8,14 +8,13 @@ use crate::cli::command_line::ServeArgs;
 
 /// Runs a node until it is told to stop.
 pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
-    let config = ServerConfig::from_layers(&layers(args)?)?;
-    let log = logging::start(config.log_level, config.log_format, colored);
+    let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
+    let _log = logging::start(config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
         parent::end_with_it();
     }
     let format = config.log_format;
-    let result = node::run_node(config);
-    let result = result.map_err(|error| {
+    node::run_node(config).map_err(|error| {
         let failure = Failure::from(error);
         match format {
             LogFormat::Console => failure,
@@ -25,25 +24,18 @@ pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
                 Failure::new(failure.code, "")
             }
         }
-    });
-    drop(log);
-    result
+    })
 }
 
 /// Prints the merged configuration, and the error if it has one.
 pub(super) fn print_config(args: &ServeArgs) -> Result<(), Failure> {
-    let layers = layers(args)?;
+    let layers = layers(&args.flags)?;
     let config = ServerConfig::from_layers(&layers);
     output::print(&render(&layers, config.as_ref().ok()))?;
     config.map(drop).map_err(Failure::from)
 }
 
-/// The flags, the environment and the configuration file.
-pub(super) fn layers(args: &ServeArgs) -> Result<Layers, Failure> {
-    layers_of(&args.flags)
-}
-
 /// These flags, the environment and the configuration file.
-pub(super) fn layers_of(flags: &[(String, String)]) -> Result<Layers, Failure> {
+pub(super) fn layers(flags: &[(String, String)]) -> Result<Layers, Failure> {
     Ok(Layers::load(flags, &|name| std::env::var_os(name))?)
 }

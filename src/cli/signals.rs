@@ -35,17 +35,16 @@ const TERMINAL_CHECK: Duration = Duration::from_secs(1);
 /// If a signal ends the process, its exit code is this plus the signal's number, as in a shell.
 const BY_SIGNAL: i32 = 128;
 
-/// The signals that stop a node.
-struct Signals {
+/// The signals that stop a node, a cluster, or the holder of a lock.
+pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if the process was told to ignore it.
+    /// `None` if nobody listens for it.
     hangup: Option<Signal>,
-    had_terminal: bool,
 }
 
 /// Whether the process has a terminal that can send it Ctrl-C.
-fn has_terminal() -> bool {
+pub(super) fn has_terminal() -> bool {
     File::open("/dev/tty").is_ok()
 }
 
@@ -70,7 +69,8 @@ pub(super) fn wait() -> io::Result<impl Future<Output = ()>> {
         Signals::install()?
     };
     let (stop, stopped) = oneshot::channel();
-    let waiting = move || run(&runtime, signals, stop);
+    let had_terminal = has_terminal();
+    let waiting = move || run(&runtime, signals, had_terminal, stop);
     std::thread::Builder::new().name("lograft-signals".to_owned()).spawn(waiting)?;
     Ok(async {
         // The thread ends with the process.
@@ -78,10 +78,10 @@ pub(super) fn wait() -> io::Result<impl Future<Output = ()>> {
     })
 }
 
-fn run(runtime: &Runtime, mut signals: Signals, stop: oneshot::Sender<()>) {
+fn run(runtime: &Runtime, mut signals: Signals, had_terminal: bool, stop: oneshot::Sender<()>) {
     let second = runtime.block_on(async {
         let by_hand = tokio::select! {
-            kind = signals.stopping() => {
+            kind = signals.stopping(had_terminal) => {
                 info!(signal = name(kind), "told to stop");
                 kind != SignalKind::hangup()
             }
@@ -105,29 +105,30 @@ fn run(runtime: &Runtime, mut signals: Signals, stop: oneshot::Sender<()>) {
 }
 
 impl Signals {
-    fn install() -> io::Result<Self> {
+    /// Listens for SIGTERM and Ctrl-C.
+    pub(super) fn without_hangup() -> io::Result<Self> {
+        let (terminate, interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+        Ok(Self { terminate, interrupt, hangup: None })
+    }
+
+    /// Also listens for SIGHUP, unless the process was told to ignore it, as below `nohup`.
+    pub(super) fn install() -> io::Result<Self> {
         let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())?) };
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            hangup,
-            had_terminal: has_terminal(),
-        })
+        Ok(Self { hangup, ..Self::without_hangup()? })
     }
 
     /// The first signal that stops the node.
-    async fn stopping(&mut self) -> SignalKind {
+    async fn stopping(&mut self, mut had_terminal: bool) -> SignalKind {
         loop {
-            let had_terminal = self.had_terminal;
             let kind = tokio::select! {
                 biased;
                 kind = self.any() => kind,
                 () = outlived_terminal(), if had_terminal => {
-                    self.had_terminal = false;
+                    had_terminal = false;
                     continue;
                 }
             };
-            if kind != SignalKind::hangup() || self.had_terminal && !has_terminal() {
+            if kind != SignalKind::hangup() || had_terminal && !has_terminal() {
                 return kind;
             }
             info!("told to read the files for TLS again");
@@ -135,7 +136,7 @@ impl Signals {
         }
     }
 
-    async fn any(&mut self) -> SignalKind {
+    pub(super) async fn any(&mut self) -> SignalKind {
         let hangup = async {
             match &mut self.hangup {
                 Some(hangup) => hangup.recv().await,

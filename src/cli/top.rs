@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 use ratatui::layout::{Constraint, Layout};
 use ratatui::style::{Color, Style, Stylize};
@@ -17,6 +16,7 @@ use tokio::time::{self, Instant, MissedTickBehavior};
 use super::args::ClientArgs;
 use super::events::EventReporter;
 use super::exit::{Code, Failure};
+use super::render::term;
 use super::verbs::{client, client_endpoint, connect_to, run_to_its_end};
 use lograft_client::v1;
 use lograft_client::{Client, Error};
@@ -28,19 +28,13 @@ const EVERY: Duration = Duration::from_secs(1);
 /// How much is kept for the charts, at most: one bar a second, and no terminal is as wide.
 const KEPT: usize = 1000;
 
-#[derive(Debug, Args)]
-pub struct TopArgs {
-    #[command(flatten)]
-    pub client: ClientArgs,
-}
-
 /// Shows the cluster until somebody presses q.
-pub fn run(args: &TopArgs) -> Result<(), Failure> {
+pub fn run(args: &ClientArgs) -> Result<(), Failure> {
     if !std::io::stdout().is_terminal() {
         let why = "top needs a terminal: `lograft status --cluster -w table` prints the same once";
         return Err(Failure::new(Code::InvalidInput, why));
     }
-    let mut members = Members::new(&args.client)?;
+    let mut members = Members::new(args)?;
     run_to_its_end(async {
         // Before the screen is taken: a wrong endpoint or a missing right is an error like that of any other verb.
         let first = members.ask().await?;
@@ -115,20 +109,17 @@ impl Members {
 
     async fn ask(&mut self) -> Result<Vec<Answer>, Failure> {
         let members = self.given.status().await?.members;
-        let (reached, unknown): (Vec<_>, Vec<_>) = members
-            .iter()
-            .map(|member| (member.name.clone(), client_endpoint(member)))
-            .partition(|(_, at)| at.is_some());
-        let (names, endpoints): (Vec<_>, Vec<_>) =
-            reached.into_iter().filter_map(|(name, at)| Some((name, at?))).unzip();
+        let reached =
+            members.iter().filter_map(|member| Some((member.name.clone(), client_endpoint(member)?)));
+        let (names, endpoints): (Vec<_>, Vec<_>) = reached.unzip();
         if self.endpoints != endpoints {
             self.each = connect_to(endpoints.clone(), &self.args)?;
             self.endpoints = endpoints;
         }
         let answers = self.each.statuses().await.into_iter().map(|(_, answer)| answer);
-        let silent = unknown.into_iter().map(|(name, _)| {
-            (name, Err(Error::BadConnection("where it listens for clients is not known yet".to_owned())))
-        });
+        let unknown = Error::BadConnection("where it listens for clients is not known yet".to_owned());
+        let silent = members.iter().filter(|member| client_endpoint(member).is_none());
+        let silent = silent.map(|member| (member.name.clone(), Err(unknown.clone())));
         Ok(names.into_iter().zip(answers).chain(silent).collect())
     }
 }
@@ -261,10 +252,6 @@ fn chart(title: String, values: &VecDeque<u64>) -> Sparkline<'_> {
 
 fn revision(status: &v1::StatusResponse) -> u64 {
     status.header.as_ref().map_or(0, |header| header.revision)
-}
-
-fn term(status: &v1::StatusResponse) -> u64 {
-    status.header.as_ref().map_or(0, |header| header.term)
 }
 
 fn p99_us(status: &v1::StatusResponse, stage: &str) -> u64 {

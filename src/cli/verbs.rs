@@ -11,12 +11,12 @@ use lograft_types::LARGEST_VALUE_BYTES;
 
 use lograft_client::HttpUrl;
 use lograft_client::v1;
-use lograft_client::{Answers, Client, Error, Options};
+use lograft_client::{Answers, Client, Error};
 use lograft_diagnosis::{Grade, Inquiry, diagnose};
 use lograft_types::file::check_symlinks;
 
 use super::args::{ClientArgs, Format, MoveLeaderArgs, StatusArgs};
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, cannot_start, say};
 use super::{output, render};
 
 impl From<Error> for Failure {
@@ -150,17 +150,7 @@ pub fn client(args: &ClientArgs) -> Result<Client, Failure> {
 }
 
 pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<Client, Failure> {
-    let token = args.token().map_err(|why| Failure::new(Code::InvalidInput, why))?;
-    let options = Options {
-        endpoints,
-        token,
-        insecure_token: args.insecure_token,
-        tls: args.tls(),
-        dial_timeout: args.dial_timeout,
-        command_timeout: args.patience(),
-        ..Options::default()
-    };
-    Ok(Client::new(&options)?.telling(say))
+    Ok(Client::new(&args.options(endpoints)?)?.telling(say))
 }
 
 /// Runs a command until it is done or somebody presses Ctrl-C.
@@ -168,38 +158,28 @@ pub fn run<T>(
     work: impl Future<Output = Result<T, Failure>>,
     interrupted: &'static str,
 ) -> Result<T, Failure> {
-    let mut result = None;
-    block_on(pin!(async { result = Some(work.await) }), Some(interrupted))?;
-    result.expect("the work is done")
+    run_to_its_end(async {
+        tokio::select! {
+            result = work => result,
+            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
+        }
+    })
 }
 
 /// Runs a command that handles Ctrl-C itself.
 pub fn run_to_its_end<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let mut result = None;
-    block_on(pin!(async { result = Some(work.await) }), None)?;
+    block_on(pin!(async { result = Some(work.await) }))?;
     result.expect("the work is done")
 }
 
-/// Waits until the work is done, or until somebody presses Ctrl-C if that is an error with the text `interrupted`.
-fn block_on(
-    work: Pin<&mut dyn Future<Output = ()>>,
-    interrupted: Option<&'static str>,
-) -> Result<(), Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::new(Code::Error, format!("cannot start: {error}")))?;
-    let result = runtime.block_on(async {
-        let Some(interrupted) = interrupted else {
-            work.await;
-            return Ok(());
-        };
-        tokio::select! {
-            () = work => Ok(()),
-            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
-        }
-    });
+/// Waits until the work is done.
+fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    runtime.block_on(work);
     // Do not wait for tasks that still run.
     runtime.shutdown_background();
-    result
+    Ok(())
 }
 
 /// All of a file, byte for byte; `None` or "-": all of stdin.

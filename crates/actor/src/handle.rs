@@ -7,7 +7,6 @@ use std::time::Duration;
 use lograft_node::limits::{KIB, Limits};
 use lograft_node::{ClientRequest, ClientResponse, ForwardRequest, ForwardResponse, RequestError, Status};
 use lograft_storage::database::{DatabaseError, SnapshotId};
-use lograft_types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -37,7 +36,6 @@ pub struct NodeHandle {
     kibibytes: Arc<Pool>,
     status_places: Arc<Semaphore>,
     limits: Limits,
-    node: NodeId,
     leaving: Arc<AtomicBool>,
     feed: Arc<ChangeFeed>,
     metrics: Arc<Metrics>,
@@ -192,7 +190,6 @@ impl ForwardResponder {
 impl NodeHandle {
     /// Creates a handle, and the receiving end for the actor.
     pub fn new(
-        node: NodeId,
         limits: Limits,
         feed: Arc<ChangeFeed>,
         metrics: Arc<Metrics>,
@@ -204,7 +201,6 @@ impl NodeHandle {
             kibibytes: Pool::new(limits.max_pending_bytes / KIB),
             status_places: Arc::new(Semaphore::new(STATUS_PLACES)),
             limits,
-            node,
             leaving: Arc::default(),
             feed,
             metrics,
@@ -215,11 +211,6 @@ impl NodeHandle {
     /// The node's limits, for the checks of the API.
     pub fn limits(&self) -> &Limits {
         &self.limits
-    }
-
-    /// The node's ID.
-    pub fn node(&self) -> NodeId {
-        self.node
     }
 
     pub(super) fn leaving(&self) -> Arc<AtomicBool> {

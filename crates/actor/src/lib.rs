@@ -196,8 +196,7 @@ impl Actor {
         let feed = Arc::new(ChangeFeed::new(node.present(), &limits));
         // Nobody may be served before the rights are known.
         feed.publish(node.present(), node.store().guard(), None, Vec::new());
-        let (handle, clients) =
-            NodeHandle::new(identity.node, limits, Arc::clone(&feed), Arc::clone(&metrics));
+        let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
         let (chores_done, chores) = mpsc::channel(CHORES);
         let actor = Self {
             identity,

@@ -148,16 +148,24 @@ impl Metrics {
     /// exist from the start.
     pub fn new(slow_request: Duration, methods: impl IntoIterator<Item = &'static str>) -> Self {
         let registry = Registry::new();
-        let stages = HistogramVec::new(
-            histogram("lograft_stage_seconds", "How long the stages of client requests take on the leader."),
-            &["stage"],
+        let histograms =
+            |name, help, label| registered(&registry, HistogramVec::new(histogram(name, help), &[label]));
+        let counter = |name, help| registered(&registry, IntCounter::new(name, help));
+        let gauge = |(name, help, _): StatusMetric| registered(&registry, IntGauge::new(name, help));
+        let of_members =
+            |name, help| registered(&registry, IntGaugeVec::new(Opts::new(name, help), &["member"]));
+        let stages = histograms(
+            "lograft_stage_seconds",
+            "How long the stages of client requests take on the leader.",
+            "stage",
         );
-        let stages = registered(&registry, stages);
-        let seconds = HistogramVec::new(
-            histogram("lograft_request_seconds", "How long requests take, up to the head of the response."),
-            &["method"],
+        let seconds = histograms(
+            "lograft_request_seconds",
+            "How long requests take, up to the head of the response.",
+            "method",
         );
-        let seconds = registered(&registry, seconds);
+        let snapshots = histogram("lograft_snapshot_seconds", "How long database files take to write.");
+        let processor = Counter::new("process_cpu_seconds_total", "The processor time of the process.");
         let requests =
             Opts::new("lograft_requests_total", "Requests by method, and by the code of the response.");
         let requests = registered(&registry, IntCounterVec::new(requests, &["method", "code"]));
@@ -165,51 +173,29 @@ impl Metrics {
             let ok = requests.with_label_values(&[name, "OK"]);
             (name, Method { ok, seconds: seconds.with_label_values(&[name]) })
         };
-        let round_trips = HistogramVec::new(
-            histogram("lograft_peer_round_trip_seconds", "From a heartbeat to its response."),
-            &["peer"],
-        );
-        let of_members = |name: &str, help: &str| IntGaugeVec::new(Opts::new(name, help), &["member"]);
-        let counter = |name: &str, help: &str| IntCounter::new(name, help);
+        let round_trips =
+            histograms("lograft_peer_round_trip_seconds", "From a heartbeat to its response.", "peer");
         Self {
             stages: Stage::ALL.map(|stage| stages.with_label_values(&[stage.as_str()])),
             recent: Mutex::default(),
             methods: methods.into_iter().map(method).collect(),
-            round_trips: registered(&registry, round_trips),
-            leader_changes: registered(
-                &registry,
-                counter("lograft_leader_changes_total", "How often the node has heard of a new leader."),
+            round_trips,
+            leader_changes: counter(
+                "lograft_leader_changes_total",
+                "How often the node has heard of a new leader.",
             ),
-            snapshot_seconds: registered(
-                &registry,
-                Histogram::with_opts(histogram(
-                    "lograft_snapshot_seconds",
-                    "How long database files take to write.",
-                )),
+            snapshot_seconds: registered(&registry, Histogram::with_opts(snapshots)),
+            known: KNOWN.map(gauge).into(),
+            refused_messages: counter(
+                "lograft_refused_messages_total",
+                "Messages from peers that were refused.",
             ),
-            known: KNOWN
-                .iter()
-                .map(|(name, help, _)| registered(&registry, IntGauge::new(*name, *help)))
-                .collect(),
-            refused_messages: registered(
-                &registry,
-                counter("lograft_refused_messages_total", "Messages from peers that were refused."),
+            lag: of_members("lograft_member_lag_entries", "On the leader: the entries that a member lacks."),
+            losses: of_members(
+                "lograft_member_losses",
+                "On the leader: how often a member had lost durable entries.",
             ),
-            lag: registered(
-                &registry,
-                of_members("lograft_member_lag_entries", "On the leader: the entries that a member lacks."),
-            ),
-            losses: registered(
-                &registry,
-                of_members(
-                    "lograft_member_losses",
-                    "On the leader: how often a member had lost durable entries.",
-                ),
-            ),
-            processor_seconds: registered(
-                &registry,
-                Counter::new("process_cpu_seconds_total", "The processor time of the process."),
-            ),
+            processor_seconds: registered(&registry, processor),
             requests,
             request_seconds: seconds,
             registry,

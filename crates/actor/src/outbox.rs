@@ -215,23 +215,12 @@ impl Outbox {
 
     /// Waits for the next urgent message. Cancel safe; one caller at a time.
     pub async fn next_urgent(&self) -> Parcel {
-        loop {
-            if let Some(parcel) = self.lock().pop_urgent() {
-                return parcel;
-            }
-            // A permit is stored if something was added since the check.
-            self.urgent.notified().await;
-        }
+        self.next(&self.urgent, Queue::pop_urgent).await
     }
 
     /// Waits for the next entries. Cancel safe; one caller at a time.
     pub async fn next_append(&self) -> (AppendEntries, Payloads) {
-        loop {
-            if let Some(append) = self.lock().pop_append() {
-                return append;
-            }
-            self.bulk.notified().await;
-        }
+        self.next(&self.bulk, Queue::pop_append).await
     }
 
     /// Waits for the next request for the leader, and sets the time it has left. Cancel safe; one caller at a
@@ -240,11 +229,16 @@ impl Outbox {
     /// # Errors
     /// The ID of a request that timed out before it could leave: it was not taken.
     pub async fn next_forward(&self) -> Result<Forward, ForwardId> {
+        self.next(&self.forwards, Queue::pop_forward).await
+    }
+
+    async fn next<T>(&self, door: &Notify, pop: impl Fn(&mut Queue) -> Option<T>) -> T {
         loop {
-            if let Some(forward) = self.lock().pop_forward() {
-                return forward;
+            if let Some(next) = pop(&mut self.lock()) {
+                return next;
             }
-            self.forwards.notified().await;
+            // A permit is stored if something was added since the check.
+            door.notified().await;
         }
     }
 

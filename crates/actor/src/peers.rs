@@ -13,10 +13,8 @@ use lograft_node::{
     DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, Introduction, PeerRequest,
     PeerResult, Refusal,
 };
-use lograft_raft::{ReplyTo, Response};
-use lograft_storage::ReadError;
-use lograft_storage::database::{DatabaseError, SnapshotId};
-use lograft_types::{Identity, LogIndex, Member, NodeId, Term};
+use lograft_raft::ReplyTo;
+use lograft_types::{Identity, LogIndex, Member, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::Activity;
@@ -113,24 +111,18 @@ impl PeerHandle {
     /// Creates a handle, and the receiving end for the actor.
     pub fn new(identity: Identity, incarnation: u64) -> (Self, mpsc::Receiver<PeerEvent>) {
         let (lane, peers) = mpsc::channel(PEER_LANE);
-        let kibibytes = Arc::new(Semaphore::new(PEER_LANE_BYTES / KIB));
-        let calls = Arc::new(Semaphore::new(PEER_CALLS));
-        let streams = Arc::new(AtomicU64::new(1));
-        let known = KnownPeers::new(None);
-        (
-            Self {
-                lane,
-                kibibytes,
-                calls,
-                streams,
-                identity,
-                incarnation,
-                known,
-                leads: watch::Sender::default(),
-                has_clients: Arc::default(),
-            },
-            peers,
-        )
+        let handle = Self {
+            lane,
+            kibibytes: Arc::new(Semaphore::new(PEER_LANE_BYTES / KIB)),
+            calls: Arc::new(Semaphore::new(PEER_CALLS)),
+            streams: Arc::new(AtomicU64::new(1)),
+            identity,
+            incarnation,
+            known: KnownPeers::new(None),
+            leads: watch::Sender::default(),
+            has_clients: Arc::default(),
+        };
+        (handle, peers)
     }
 
     /// Where the actor says which peers the node knows.
@@ -146,16 +138,6 @@ impl PeerHandle {
     /// Where the actor says whether a request or a watch is open at this node.
     pub const fn has_clients(&self) -> &Arc<AtomicBool> {
         &self.has_clients
-    }
-
-    /// Reports that there is no link to a peer.
-    pub async fn unreachable(&self, to: NodeId) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::Unreachable { to })).await
-    }
-
-    /// The name of this peer, if the node knows it.
-    pub async fn name_of(&self, peer: NodeId) -> Option<String> {
-        self.members().await.iter().find(|member| member.id == peer).map(|member| member.name.clone())
     }
 
     /// From now on, the node knows these.
@@ -245,48 +227,8 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Passes on a peer's response.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn response(&self, envelope: Envelope, response: Response) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::PeerResponse { envelope, response })).await
-    }
-
-    /// Reports that the link to a peer broke.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn link_lost(&self, to: NodeId) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::LinkLost { to })).await
-    }
-
-    /// Reports that a transfer of a database file ended without a response from the peer.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn transfer_failed(&self, to: NodeId, term: Term) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::TransferFailed { to, term })).await
-    }
-
-    /// Reports that a database file of this node is damaged.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn file_damaged(&self, id: SnapshotId, error: &DatabaseError) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::FileDamaged { id, reason: error.to_string() })).await
-    }
-
-    /// Reports that an entry which a peer needs cannot be read from this node's log.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn entry_damaged(&self, index: LogIndex, error: &ReadError) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::EntryDamaged { index, reason: error.to_string() })).await
-    }
-
     /// Passes on how a peer introduced itself to which this node has a link now, and what it has heard of this node's disk.
-    /// [`Self::link_lost`] must follow.
+    /// [`Event::LinkLost`] must follow.
     ///
     /// # Errors
     /// [`ActorGone`]
@@ -297,8 +239,8 @@ impl PeerHandle {
         heard: DiskWatermark,
     ) -> Result<(), ActorGone> {
         let process = introduction.process();
-        self.send(PeerEvent::Event(Event::Handshake { from, introduction, watermark: heard })).await?;
-        self.send(PeerEvent::Event(Event::Linked { to: from, process })).await
+        self.report(Event::Handshake { from, introduction, watermark: heard }).await?;
+        self.report(Event::Linked { to: from, process }).await
     }
 
     /// Like [`Self::handshake`], for a node that expects a response: what this node has heard of its disk, or why it is
@@ -331,20 +273,12 @@ impl PeerHandle {
         response.await.map_err(|_| ActorGone)
     }
 
-    /// Reports that this node was removed, according to a peer. `index` is the entry whose configuration removed it.
+    /// Passes an event on to the node.
     ///
     /// # Errors
     /// [`ActorGone`]
-    pub async fn removed(&self, index: LogIndex) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::Removed { index })).await
-    }
-
-    /// Reports that this node has taken the place of a member of another cluster. `why`: who says so, and what helps.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn displaced(&self, why: String) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::Displaced { why })).await
+    pub async fn report(&self, event: Event) -> Result<(), ActorGone> {
+        self.send(PeerEvent::Event(event)).await
     }
 
     /// Reports a peer's message that was refused before it reached the node, so that the node counts it.
@@ -352,20 +286,7 @@ impl PeerHandle {
     /// # Errors
     /// [`ActorGone`]
     pub async fn refused(&self) -> Result<(), ActorGone> {
-        self.send(PeerEvent::Event(Event::Refused)).await
-    }
-
-    /// Reports the result of a forwarded request.
-    ///
-    /// # Errors
-    /// [`ActorGone`]
-    pub async fn forward_done(
-        &self,
-        id: ForwardId,
-        result: Result<ForwardResponse, ForwardFailure>,
-    ) -> Result<(), ActorGone> {
-        self.reserve().await?.forward_done(id, result);
-        Ok(())
+        self.report(Event::Refused).await
     }
 
     /// Waits for a place in the lane, so that a report can be sent later without waiting.

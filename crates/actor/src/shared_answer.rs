@@ -8,15 +8,8 @@ use tokio::time::Instant;
 use crate::tasks::{done, spawn};
 
 /// The last answer, and when it was asked for.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SharedAnswer<T>(Arc<Mutex<Option<(Instant, T)>>>);
-
-// Derived, it would need an answer that can be cloned.
-impl<T> Clone for SharedAnswer<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
 
 impl<T> Default for SharedAnswer<T> {
     fn default() -> Self {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::{KEPT_FILES, SnapshotFailure, SnapshotInfo, SnapshotOrder, StartState};
+use lograft_node::{KEPT_FILES, SnapshotInfo, SnapshotOrder, StartState};
 use lograft_os::{Os as _, threads};
 use lograft_storage::HostOs;
 use lograft_storage::database::{
@@ -35,12 +35,6 @@ pub struct SnapshotFiles {
     alive: Arc<()>,
 }
 
-/// Whether a newer version of the program wrote the file. A start cannot use such a file, and must not ignore it by
-/// taking an older one.
-pub fn is_newer(error: &DatabaseError) -> bool {
-    matches!(error, DatabaseError::Newer { .. })
-}
-
 impl SnapshotFiles {
     /// The files of this cluster in this directory, which is locked for this process.
     pub fn new(dir: &Path, cluster: ClusterId) -> Self {
@@ -59,7 +53,8 @@ impl SnapshotFiles {
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
-            if is_newer(&error) {
+            // A start must not ignore the file of a newer version by taking an older one.
+            if matches!(error, DatabaseError::Newer { .. }) {
                 return Err(error);
             }
             warn!(%error, "a database file cannot be used: taking the one before it, and the log from there on");
@@ -102,10 +97,7 @@ impl SnapshotFiles {
     }
 
     /// Writes a file on a thread of its own, which begins at once.
-    pub fn write(
-        &self,
-        order: SnapshotOrder,
-    ) -> impl Future<Output = Result<SnapshotInfo, SnapshotFailure>> + use<> {
+    pub fn write(&self, order: SnapshotOrder) -> impl Future<Output = Result<SnapshotInfo, String>> + use<> {
         let dir = Arc::clone(&self.dir);
         let alive = Arc::downgrade(&self.alive);
         let is_wanted = move || alive.strong_count() > 0;
@@ -115,10 +107,7 @@ impl SnapshotFiles {
             // The actor may be gone.
             drop(done.send(written));
         });
-        async {
-            let written = written.await.unwrap_or_else(|_| Err("its thread panicked".to_owned()));
-            written.map_err(|reason| SnapshotFailure { reason })
-        }
+        async { written.await.unwrap_or_else(|_| Err("its thread panicked".to_owned())) }
     }
 
     /// Loads the map of a file. Takes a while.
@@ -274,6 +263,7 @@ mod tests {
 
         add_line(dir.path(), &newest, b"{\"quota\":7}\n");
         let error = files.open(&[]).unwrap_err();
-        assert!(is_newer(&error) && error.to_string().contains("use a newer lograft"), "{error}");
+        assert!(matches!(error, DatabaseError::Newer { .. }), "{error}");
+        assert!(error.to_string().contains("use a newer lograft"), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use lograft_os::host::is_simulated;
 use lograft_os::threads;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle};
 
 /// Runs a task beside the others of this runtime.
 pub fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
@@ -38,5 +38,14 @@ pub async fn done<T>(task: JoinHandle<T>) -> T {
     match task.await {
         Ok(done) => done,
         Err(failed) => std::panic::resume_unwind(failed.into_panic()),
+    }
+}
+
+/// Panics if the task has panicked. A task that was aborted is no failure.
+pub fn raise(ended: Result<(), JoinError>) {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
+        std::panic::resume_unwind(error.into_panic());
     }
 }

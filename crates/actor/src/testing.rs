@@ -264,12 +264,7 @@ fn membership() -> Membership {
 
 /// The handle to a node, and what it receives.
 pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
-    NodeHandle::new(
-        NODE,
-        limits,
-        Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)),
-        Arc::default(),
-    )
+    NodeHandle::new(limits, Arc::new(ChangeFeed::new(header(Revision::EMPTY_STORE), &limits)), Arc::default())
 }
 
 /// Creates a node that responds by script.

@@ -332,7 +332,10 @@ async fn pitfall_87_a_full_mailbox_holds_up_no_peer_and_no_flush() {
     let refused = handle.request(set("c"), RequestOptions::default()).await;
     assert_eq!(refused, Err(RequestError::Overloaded { what: "max-pending-requests", limit: 2 }));
 
-    timeout(PATIENCE, peers.link_lost(PEER)).await.expect("the peers' lane is separate").unwrap();
+    timeout(PATIENCE, peers.report(Event::LinkLost { to: PEER }))
+        .await
+        .expect("the peers' lane is separate")
+        .unwrap();
     let mut clock = Clock::new(PATIENCE);
     let mut turn = Turn::default();
     actor.drain(&mut turn, &mut clock);
@@ -438,8 +441,9 @@ async fn pitfall_34_the_next_handshake_tells_a_peer_what_was_heard_of_its_disk()
     peers.handshake(PEER, introduction, DiskWatermark::default()).await.unwrap();
     let refused = raft::RequestVoteResponse { term: Term::new(5), granted: false, pre_vote: false };
     let envelope = Envelope { incarnation: 22, ..envelope() };
-    peers.response(envelope, raft::Response::RequestVote(refused)).await.unwrap();
-    peers.link_lost(PEER).await.unwrap();
+    let response = raft::Response::RequestVote(refused);
+    peers.report(Event::PeerResponse { envelope, response }).await.unwrap();
+    peers.report(Event::LinkLost { to: PEER }).await.unwrap();
     assert_eq!(actor.next_turn(&mut clock).await, None);
     let heard = DiskWatermark { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
     assert_eq!(to_peer.outbox.heard(), heard);

@@ -31,7 +31,7 @@ struct Write {
 }
 
 /// The result of a check.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct CheckReport {
     /// How many keys were read.
     pub keys: u64,

@@ -235,14 +235,10 @@ impl<T: Target> Load<T> {
                         continue;
                     }
                     let found = load.read_back(client, key).await;
-                    let verdict = match &found {
-                        Ok(found) => {
-                            ledger.judge(key, found.as_ref(), |sequence| load.plan.value(key, sequence))
-                        }
-                        Err(_) => Ok(()),
-                    };
+                    let value = |sequence| load.plan.value(key, sequence);
+                    let verdict = found.map(|found| ledger.judge(key, found.as_ref(), value));
                     let mut checked = checked.lock().unwrap_or_else(PoisonError::into_inner);
-                    checked.count(&load.plan.key(key), found.map(|_| verdict));
+                    checked.count(&load.plan.key(key), verdict);
                     load.done.fetch_add(1, Ordering::Relaxed);
                 }
             }

@@ -124,16 +124,13 @@ impl Failure {
         matches!(self, Self::Status(status) if status.code() == Code::FailedPrecondition)
     }
 
-    fn reason(&self) -> Option<Reason> {
-        if let Self::Status(status) = self { reason(status) } else { None }
+    fn status(&self) -> Option<&Status> {
+        if let Self::Status(status) = self { Some(status) } else { None }
     }
 
     /// Whether it arose on this side of the connection, so that the endpoint has to be named.
     fn is_local(&self) -> bool {
-        match self {
-            Self::NotConnected(_) | Self::Silent(_) => true,
-            Self::Status(status) => is_local(status),
-        }
+        self.status().is_none_or(is_local)
     }
 }
 
@@ -150,24 +147,16 @@ impl fmt::Display for Failure {
 impl Error {
     /// The error of a read that these endpoints, in this order, failed to serve.
     pub(super) fn of_read(failures: &[(&str, Failure)]) -> Self {
-        let invalid = failures.iter().find_map(|(_, failure)| match failure {
-            Failure::Status(status) if matches!(status.code(), Code::InvalidArgument | Code::OutOfRange) => {
-                Some(status)
-            }
-            Failure::Status(_) | Failure::NotConnected(_) | Failure::Silent(_) => None,
-        });
-        if let Some(status) = invalid {
+        let statuses = || failures.iter().filter_map(|(_, failure)| failure.status());
+        let is_invalid = |status: &&Status| matches!(status.code(), Code::InvalidArgument | Code::OutOfRange);
+        if let Some(status) = statuses().find(is_invalid) {
             return Self::Invalid(status.into());
         }
-        let denied = failures.iter().find_map(|(_, failure)| match failure {
-            Failure::Status(status) if is_denial(status) => Some(status),
-            Failure::Status(_) | Failure::NotConnected(_) | Failure::Silent(_) => None,
-        });
-        if let Some(status) = denied {
+        if let Some(status) = statuses().find(|status| is_denial(status)) {
             return Self::Denied(status.into());
         }
         let words = words(failures);
-        let reason = failures.iter().rev().find_map(|(_, failure)| failure.reason());
+        let reason = statuses().rev().find_map(reason);
         let none_sent = failures.iter().all(|(_, failure)| matches!(failure, Failure::NotConnected(_)));
         if none_sent { Self::BadConnection(words) } else { Self::Failed(Cause { reason, message: words }) }
     }
@@ -232,7 +221,7 @@ impl Error {
     fn unknown(address: &str, failure: &Failure) -> Self {
         let message =
             format!("outcome unknown: {address}: {failure}: the write may or may not have been applied");
-        Self::UnknownOutcome(Cause { reason: failure.reason(), message })
+        Self::UnknownOutcome(Cause { reason: failure.status().and_then(reason), message })
     }
 }
 

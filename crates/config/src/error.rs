@@ -15,7 +15,7 @@ pub enum ConfigError {
         /// Why.
         source: std::io::Error,
     },
-    /// The configuration file is not TOML, or holds a value of a kind that no setting has.
+    /// The configuration file is not TOML, or holds an unknown key or a value of a kind that no setting has.
     #[error("{}:{line}: {message}", path.display())]
     File {
         /// The file.
@@ -24,19 +24,6 @@ pub enum ConfigError {
         line: usize,
         /// What is wrong.
         message: String,
-    },
-    /// The configuration file has an unknown key.
-    #[error(
-        "{}:{line}: unknown key {key:?}: the keys are the flags of `lograft serve`, see its --help, without the leading dashes",
-        path.display()
-    )]
-    UnknownKey {
-        /// The file.
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// The key.
-        key: String,
     },
     /// One setting's value cannot be used.
     #[error("--{setting} ({origin}): {message}")]

@@ -46,7 +46,7 @@ impl ServerConfig {
     /// # Errors
     /// If the members' names contradict each other.
     pub fn found(&self, random: u64) -> Result<NewIdentity, ConfigError> {
-        self.founded(self.agreed_id(None).unwrap_or_else(|| ClusterId::new(random.max(1))))
+        self.founded(None, random)
     }
 
     /// Whether the node may found a cluster together with the initial members. Otherwise it only joins one.
@@ -68,16 +68,14 @@ impl ServerConfig {
     /// # Errors
     /// If the members' names contradict each other.
     pub fn restored(&self, backup: SnapshotId, random: u64) -> Result<NewIdentity, ConfigError> {
-        self.founded(self.agreed_id(Some(backup)).unwrap_or_else(|| ClusterId::new(random.max(1))))
+        self.founded(Some(backup), random)
     }
 
-    /// The cluster's id, on which all first members agree. `None`: there are no others.
-    fn agreed_id(&self, backup: Option<SnapshotId>) -> Option<ClusterId> {
-        let initial = self.initial_cluster.as_ref().filter(|_| !self.others().is_empty());
-        initial.map(|initial| self.cluster_id(initial, backup))
-    }
-
-    fn founded(&self, cluster: ClusterId) -> Result<NewIdentity, ConfigError> {
+    fn founded(&self, backup: Option<SnapshotId>, random: u64) -> Result<NewIdentity, ConfigError> {
+        let cluster = match &self.initial_cluster {
+            Some(initial) if !self.others().is_empty() => self.cluster_id(initial, backup),
+            _ => ClusterId::new(random.max(1)),
+        };
         let member = |name: &str, url: String| Member {
             id: node_id(cluster, name),
             name: name.to_owned(),

@@ -71,14 +71,11 @@ impl Layers {
             Some(path) => Some(path),
             None => from_env(CONFIG_FILE_SETTING, env)?.map(|given| given.text),
         };
-        let file = match path.map(PathBuf::from) {
-            None => None,
-            Some(path) => match lograft_types::file::read_to_string(&path) {
-                Ok(text) => Some((path, text)),
-                Err(source) => return Err(ConfigError::Unreadable { path, source }),
-            },
-        };
-        Self::merge(flags, env, file.as_ref().map(|(path, text)| (path.as_path(), text.as_str())))
+        let Some(path) = path.map(PathBuf::from) else { return Self::merge(flags, env, None) };
+        match lograft_types::file::read_to_string(&path) {
+            Ok(text) => Self::merge(flags, env, Some((&path, &text))),
+            Err(source) => Err(ConfigError::Unreadable { path, source }),
+        }
     }
 
     /// Merges the layers, given the text of the configuration file.
@@ -191,8 +188,11 @@ fn from_file(path: &Path, text: &str) -> Result<BTreeMap<&'static str, SettingVa
     for (key, value) in parsed.get_ref() {
         let line = line_of(text, key.span().start);
         let Some(setting) = setting(key.get_ref()) else {
-            let key = key.get_ref().to_string();
-            return Err(ConfigError::UnknownKey { path: path.to_owned(), line, key });
+            let message = format!(
+                "unknown key {:?}: the keys are the flags of `lograft serve`, see its --help, without the leading dashes",
+                key.get_ref()
+            );
+            return Err(error(Some(key.span()), message));
         };
         let text = text_of(setting.kind, value.get_ref()).ok_or_else(|| {
             let kind = value.get_ref().type_str();

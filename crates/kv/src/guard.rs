@@ -18,12 +18,14 @@ pub(crate) struct Guard {
     hash: u128,
     /// At most [`MAX_ACCESS_BYTES`], unless it is refused.
     size_bytes: u32,
-    quotas: Arc<Quotas>,
+    /// The roles with a quota, by name.
+    quotas: Arc<BTreeMap<String, Quota>>,
 }
 
 impl Guard {
-    pub(crate) fn quotas(&self) -> &Quotas {
-        &self.quotas
+    /// The quota of a role, if it has one.
+    pub(crate) fn quota(&self, role: &str) -> Option<&Quota> {
+        self.quotas.get(role)
     }
 
     pub(crate) const fn access(&self) -> &Arc<Access> {
@@ -44,7 +46,7 @@ impl Guard {
     }
 
     pub(crate) fn new(access: Access) -> Self {
-        let quotas = Arc::new(Quotas::of(&access));
+        let quotas = Arc::new(quotas(&access));
         let mut guard = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
         if let Some(access) = guard.line() {
             let (line, mut bytes): (BorrowedLine<'_>, _) = (Line::Access(access), Vec::new());
@@ -65,10 +67,6 @@ impl Guard {
     }
 }
 
-/// The roles with a quota, by name.
-#[derive(Debug, Default)]
-pub(crate) struct Quotas(BTreeMap<String, Quota>);
-
 /// What is to be known of a role to judge a command.
 #[derive(Debug)]
 pub(crate) struct Quota {
@@ -79,28 +77,21 @@ pub(crate) struct Quota {
     pub(crate) owners: Vec<u64>,
 }
 
-impl Quotas {
-    pub(crate) fn of(access: &Access) -> Self {
-        let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_nothing());
-        let quota = |(name, role): (&String, &Role)| {
-            (name.clone(), Quota { most: role.quota, writable: role.writable(), owners: Vec::new() })
-        };
-        let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
-        if !quotas.is_empty() {
-            for (name, user) in &access.users {
-                let owner = owner_id(name);
-                for role in &user.roles {
-                    if let Some(quota) = quotas.get_mut(role) {
-                        quota.owners.push(owner);
-                    }
+fn quotas(access: &Access) -> BTreeMap<String, Quota> {
+    let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_nothing());
+    let quota = |(name, role): (&String, &Role)| {
+        (name.clone(), Quota { most: role.quota, writable: role.writable(), owners: Vec::new() })
+    };
+    let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
+    if !quotas.is_empty() {
+        for (name, user) in &access.users {
+            let owner = owner_id(name);
+            for role in &user.roles {
+                if let Some(quota) = quotas.get_mut(role) {
+                    quota.owners.push(owner);
                 }
             }
         }
-        Self(quotas)
     }
-
-    /// The quota of a role, if it has one.
-    pub(crate) fn get(&self, role: &str) -> Option<&Quota> {
-        self.0.get(role)
-    }
+    quotas
 }

@@ -144,10 +144,7 @@ impl Command {
                 };
             }
         };
-        if known(&raw.command.0).is_none() {
-            return decode_other(&raw.command.0, json);
-        }
-        let command = known(&raw.command.0).ok_or_else(|| unknown(&raw.command.0))?;
+        let Some(command) = known(&raw.command.0) else { return decode_other(&raw.command.0, json) };
         let key = bytes_of(command, "key", raw.key, raw.key64)?
             .ok_or(CommandError::Missing { command, field: "key" })?;
         if key.is_empty() {
@@ -386,22 +383,19 @@ fn append_escaped(json: &mut Vec<u8>, text: &[u8]) {
 struct RawCommand<'a> {
     #[serde(borrow)]
     command: Text<'a>,
-    #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow)]
     key64: Option<Text<'a>>,
-    #[serde(borrow)]
     value: Option<Text<'a>>,
-    #[serde(borrow)]
     value64: Option<Text<'a>>,
     if_mod_revision: Option<u64>,
     user: Option<Signer>,
-    #[serde(borrow)]
     request_id: Option<Text<'a>>,
     issued_revision: Option<Revision>,
 }
 
 /// Text that is borrowed if it has no escapes. (A bare `Option<Cow<str>>` would always be copied.)
+///
+/// In a struct of such fields, one `#[serde(borrow)]` is enough: there it only ties the lifetime to the input.
 #[derive(Deserialize)]
 pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 

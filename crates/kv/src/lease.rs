@@ -45,7 +45,7 @@ pub struct Label {
 pub struct Checkpoint {
     /// The [lease clock](crate::Store::lease_clock_ms) at which `leases` were measured. The store's clock advances to it,
     /// but never goes back.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(default, skip_serializing_if = "crate::access::is_zero")]
     pub clock_ms: u64,
     /// The leases to update. Others keep their deadlines.
     pub leases: Vec<RemainingTtl>,
@@ -61,10 +61,6 @@ impl Checkpoint {
     pub const fn is_renewal(&self) -> bool {
         self.clock_ms == 0
     }
-}
-
-fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
-    *number == T::default()
 }
 
 /// The remaining TTL of one lease in a [`Checkpoint`].

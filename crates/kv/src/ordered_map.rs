@@ -127,19 +127,12 @@ enum Node<V> {
 type Child<V> = (Key, Branch<V>);
 
 /// A child of an inner node.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Branch<V> {
     node: Arc<Node<V>>,
     /// No value in it is newer.
     newest: Revision,
     usage: Usage,
-}
-
-// Derived, it would need a value that can be cloned.
-impl<V> Clone for Branch<V> {
-    fn clone(&self) -> Self {
-        Self { node: Arc::clone(&self.node), ..*self }
-    }
 }
 
 impl<V> Default for OrderedMap<V> {
@@ -277,11 +270,11 @@ impl<V: MapValue> OrderedMap<V> {
             len += 1;
         }
         // The empty key is a lower bound of every key.
-        let mut nodes = leaves.nodes(Key::from(&[][..]), Node::Leaf);
+        let mut nodes = leaves.nodes(Node::Leaf);
         while nodes.len() > 1 {
             let mut level = Level::default();
             nodes.into_iter().for_each(|child| level.push(child));
-            nodes = level.nodes(Key::from(&[][..]), Node::Inner);
+            nodes = level.nodes(Node::Inner);
         }
         let root = nodes.pop().map_or_else(|| Arc::new(Node::Leaf(Vec::new())), |(_, root)| root.node);
         Ok(Self { root, len })
@@ -311,8 +304,8 @@ impl<T> Level<T> {
         self.open.push(slot);
     }
 
-    /// The nodes, with a lower bound for each: `first` for the first one.
-    fn nodes<V: MapValue>(mut self, first: Key, node: fn(Vec<(Key, T)>) -> Node<V>) -> Vec<Child<V>> {
+    /// The nodes, each with a lower bound of its keys.
+    fn nodes<V: MapValue>(mut self, node: fn(Vec<(Key, T)>) -> Node<V>) -> Vec<Child<V>> {
         if let Some(before) = self.full.last_mut()
             && self.open.len() < MIN_SLOTS
         {
@@ -324,7 +317,7 @@ impl<T> Level<T> {
             self.full.push(self.open);
         }
         let nodes = self.full.into_iter().enumerate().map(|(at, slots)| {
-            let bound = if at == 0 { first.clone() } else { slots[0].0.clone() };
+            let bound = if at == 0 { Key::from(&[][..]) } else { slots[0].0.clone() };
             (bound, Branch::new(node(slots)))
         });
         nodes.collect()

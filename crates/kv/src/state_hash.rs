@@ -49,10 +49,7 @@ pub(crate) fn lease_hash(id: LeaseId, lease: &Lease) -> u128 {
     if lease.measured_at_ms == 0 {
         return hash;
     }
-    let mut bytes = [0; 24];
-    bytes[..16].copy_from_slice(&hash.to_le_bytes());
-    bytes[16..].copy_from_slice(&lease.measured_at_ms.to_le_bytes());
-    XxHash3_128::oneshot(&bytes)
+    with_number(hash, lease.measured_at_ms)
 }
 
 /// The hash of a lease without its `measured_at_ms`.
@@ -72,10 +69,7 @@ fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
 
 /// The hash of a remembered deletion.
 pub(crate) fn deletion_hash(key: &[u8], revision: Revision) -> u128 {
-    let mut bytes = [0; 24];
-    bytes[..16].copy_from_slice(&XxHash3_128::oneshot(key).to_le_bytes());
-    bytes[16..].copy_from_slice(&revision.get().to_le_bytes());
-    XxHash3_128::oneshot(&bytes)
+    with_number(XxHash3_128::oneshot(key), revision.get())
 }
 
 /// The hash of the revision up to which deletions are forgotten.
@@ -85,8 +79,13 @@ pub(crate) fn forgotten_hash(revision: Revision) -> u128 {
 
 /// The hash of a state, from the sum of the hashes of its parts and its revision.
 pub(crate) fn state_hash(sum: u128, revision: Revision) -> u128 {
+    with_number(sum, revision.get())
+}
+
+/// The hash of 24 bytes: a hash, and a number.
+fn with_number(hash: u128, number: u64) -> u128 {
     let mut bytes = [0; 24];
-    bytes[..16].copy_from_slice(&sum.to_le_bytes());
-    bytes[16..].copy_from_slice(&revision.get().to_le_bytes());
+    bytes[..16].copy_from_slice(&hash.to_le_bytes());
+    bytes[16..].copy_from_slice(&number.to_le_bytes());
     XxHash3_128::oneshot(&bytes)
 }

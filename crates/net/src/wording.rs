@@ -22,12 +22,7 @@ pub fn innermost(error: &(dyn StdError + 'static)) -> String {
 
 /// The error and its causes, from the outside in.
 pub fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &'a (dyn StdError + 'static)> {
-    let mut next = Some(error);
-    std::iter::from_fn(move || {
-        let error = next?;
-        next = error.source();
-        Some(error)
-    })
+    std::iter::successors(Some(error), |&error| error.source())
 }
 
 /// A duration for people, rounded: what is left of a timeout is seldom a round number.

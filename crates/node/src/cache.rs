@@ -36,8 +36,7 @@ impl EntryCache {
             self.size_bytes -= dropped.as_ref().map_or(0, weight);
         }
         if self.entries.back().is_some_and(|last| last.id.index.next() != first.id.index) {
-            self.entries.clear();
-            self.size_bytes = 0;
+            self.clear();
         }
         self.size_bytes += entries.iter().map(weight).sum::<usize>();
         self.entries.extend(entries.iter().cloned());

@@ -117,11 +117,10 @@ fn read_blocks<O: Os, T: Send>(
         return (0..blocks).map(read).collect();
     }
     let share = blocks.div_ceil(threads);
-    let firsts: Vec<usize> = (0..blocks).step_by(share).collect();
     std::thread::scope(|scope| {
         let read = &read;
-        let workers: Vec<_> = firsts
-            .into_iter()
+        let workers: Vec<_> = (0..blocks)
+            .step_by(share)
             .map(|first| {
                 let numbers = first..(first + share).min(blocks);
                 scope.spawn(move || numbers.map(read).collect::<Result<Vec<T>, DatabaseError>>())

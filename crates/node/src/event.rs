@@ -128,7 +128,8 @@ pub enum Event {
         entries: Result<Vec<Entry>, String>,
     },
     /// The database file of [`Effects::snapshot`] is durable under its name, or could not be written.
-    SnapshotWritten(Result<SnapshotInfo, SnapshotFailure>),
+    /// An error says why it was not written; nothing is left of it then.
+    SnapshotWritten(Result<SnapshotInfo, String>),
     /// The entry of [`Effects::long_entry`] was applied.
     Applied(AppliedEntry),
     /// The map in the database file of [`Effects::load_database`].
@@ -178,13 +179,6 @@ pub enum Event {
         /// In bytes.
         free_bytes: u64,
     },
-}
-
-/// Why a database file was not written. Nothing is left of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotFailure {
-    /// What happened.
-    pub reason: String,
 }
 
 /// What a node asks the leader on behalf of a client.

@@ -73,7 +73,6 @@ pub use config::{NodeConfig, StartState};
 pub use database_file::{SnapshotInfo, database_lines, database_writer, load, verify};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
-    SnapshotFailure,
 };
 pub use halt::HaltReason;
 pub use join::{Joiner, Verdict, judge};

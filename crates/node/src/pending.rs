@@ -143,17 +143,12 @@ pub(crate) enum ForwardedFor {
     Control(WaiterId),
 }
 
-/// Ticks since the node started, and how long one is.
-#[derive(Debug)]
-pub(crate) struct Clock {
-    now: u64,
-    tick_ms: u64,
-}
-
 /// The table of all waiting requests.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Pending {
-    clock: Clock,
+    /// Ticks since the node started.
+    now_tick: u64,
+    tick_ms: u64,
     requests: Slab<Waiter>,
     /// No request times out before this tick. Hardly any ever does, so they are not kept in that order.
     next_deadline_tick: u64,
@@ -173,22 +168,7 @@ pub(crate) struct Pending {
 
 impl Pending {
     pub(crate) fn new(tick_ms: u64) -> Self {
-        Self {
-            clock: Clock { now: 0, tick_ms },
-            requests: Slab::new(),
-            next_deadline_tick: u64::MAX,
-            parked: BTreeMap::new(),
-            delayed: BTreeSet::new(),
-            proposed: BTreeSet::new(),
-            forwarded: BTreeMap::new(),
-            confirming: BTreeMap::new(),
-            applying: BTreeMap::new(),
-            handing_over: BTreeSet::new(),
-            changing: BTreeSet::new(),
-            next_waiter: 0,
-            next_forward: 1,
-            next_read: 0,
-        }
+        Self { tick_ms, next_deadline_tick: u64::MAX, next_forward: 1, ..Self::default() }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -211,7 +191,7 @@ impl Pending {
     fn insert(&mut self, operation: Operation, stage: Stage, timeout_ms: u64) -> WaiterId {
         let id = WaiterId { arrival: self.next_waiter, slot: self.requests.vacant_key() };
         self.next_waiter += 1;
-        let deadline_tick = self.clock.now + timeout_ms.div_ceil(self.clock.tick_ms).max(1);
+        let deadline_tick = self.now_tick + timeout_ms.div_ceil(self.tick_ms).max(1);
         self.requests.insert(Waiter { operation, stage, timeout_ms, deadline_tick, id });
         self.next_deadline_tick = self.next_deadline_tick.min(deadline_tick);
         id
@@ -219,12 +199,12 @@ impl Pending {
 
     /// A tick has passed: delayed requests are parked again. Returns the requests that have timed out.
     pub(crate) fn tick(&mut self) -> Vec<Waiter> {
-        self.clock.now += 1;
+        self.now_tick += 1;
         for id in std::mem::take(&mut self.delayed) {
             let kind = self.set_stage(id, Stage::Parked);
             self.parked.entry(kind).or_default().insert(id);
         }
-        let now = self.clock.now;
+        let now = self.now_tick;
         if now < self.next_deadline_tick {
             return Vec::new();
         }
@@ -271,7 +251,7 @@ impl Pending {
 
     /// How long a request still waits, in milliseconds: the time that a leader has to handle it.
     pub(crate) fn left_ms(&self, waiter: &Waiter) -> u64 {
-        (waiter.deadline_tick - self.clock.now) * self.clock.tick_ms
+        (waiter.deadline_tick - self.now_tick) * self.tick_ms
     }
 
     /// The leases that somebody asks to keep alive.
@@ -314,7 +294,7 @@ impl Pending {
 
     /// Milliseconds since the node started.
     pub(crate) fn now_ms(&self) -> u64 {
-        self.clock.now * self.clock.tick_ms
+        self.now_tick * self.tick_ms
     }
 
     /// Parked requests go to the leader under the returned id.
@@ -433,24 +413,15 @@ impl Pending {
 
     /// Whether every list is empty: nothing leaks.
     pub(crate) fn is_idle(&self) -> bool {
-        let Self {
-            clock: _,
-            requests,
-            parked,
-            delayed,
-            proposed,
-            forwarded,
-            confirming,
-            applying,
-            handing_over,
-            changing,
-            ..
-        } = self;
-        let requests_idle = requests.is_empty() && delayed.is_empty();
-        let indexes_idle = proposed.is_empty() && applying.is_empty();
-        let others_idle = forwarded.is_empty() && confirming.is_empty();
-        let others_idle = others_idle && handing_over.is_empty() && changing.is_empty();
-        requests_idle && parked.is_empty() && indexes_idle && others_idle
+        self.requests.is_empty()
+            && self.parked.is_empty()
+            && self.delayed.is_empty()
+            && self.proposed.is_empty()
+            && self.forwarded.is_empty()
+            && self.confirming.is_empty()
+            && self.applying.is_empty()
+            && self.handing_over.is_empty()
+            && self.changing.is_empty()
     }
 
     fn unpark(&mut self, id: WaiterId, stage: Stage) {

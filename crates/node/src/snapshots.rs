@@ -83,7 +83,7 @@ pub struct Transfer {
 }
 
 /// See the [module](self).
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     files: Vec<SnapshotInfo>,
     since: Growth,
@@ -118,39 +118,19 @@ struct Growth {
     bytes: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum FileStage {
+    #[default]
     Idle,
     /// The clone is taken, and waits for its turn and for its last entry to be durable.
-    Taken {
-        order: Box<SnapshotOrder>,
-        delay_ticks: u64,
-        before: Growth,
-    },
+    Taken { order: Box<SnapshotOrder>, delay_ticks: u64, before: Growth },
     /// The file is being written. If that fails, `before` counts towards the next one again.
-    Writing {
-        last: EntryId,
-        before: Growth,
-    },
+    Writing { last: EntryId, before: Growth },
 }
 
 impl Snapshots {
     pub(crate) fn new(files: Vec<SnapshotInfo>) -> Self {
-        Self {
-            files,
-            since: Growth::default(),
-            stage: FileStage::Idle,
-            pause_ticks: 0,
-            pending: Vec::new(),
-            transfers: BTreeMap::new(),
-            catching_up: BTreeSet::new(),
-            missing: LogIndex::ZERO,
-            unreadable: LogIndex::ZERO,
-            compaction_is_due: true,
-            pruning_is_due: true,
-            space_is_low: false,
-            appended_bytes: (0, 0),
-        }
+        Self { files, compaction_is_due: true, pruning_is_due: true, ..Self::default() }
     }
 
     /// The newest file.

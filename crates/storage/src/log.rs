@@ -45,6 +45,8 @@ use lograft_types::{
 
 mod compact;
 mod open;
+#[cfg(any(test, fuzzing))]
+mod testing;
 
 pub use compact::Removal;
 pub use open::FreshLog;
@@ -232,32 +234,6 @@ impl<O: Os> Log<O> {
     /// Whether a sync marker would record anything new.
     pub fn is_unproved(&self) -> bool {
         self.active.last_kind != RecordKind::SyncMarker || self.active.told_committed < self.state.committed
-    }
-
-    /// Appends an entry after the last one.
-    ///
-    /// # Errors
-    /// As [`Self::append_write`].
-    pub fn append(&mut self, entry: &Entry) -> Result<(), LogError> {
-        if Some(entry.id.index) != self.state.last().index.checked_add(1) {
-            let reason = format!("entry {} appended after {}", entry.id, self.state.last());
-            return Err(LogError::OutOfOrder(reason));
-        }
-        self.replace(entry.id.index, std::slice::from_ref(entry))
-    }
-
-    /// Replaces the entries from an index on. The log then ends with the last of `entries`.
-    ///
-    /// # Errors
-    /// As [`Self::append_write`].
-    pub fn replace(&mut self, from: LogIndex, entries: &[Entry]) -> Result<(), LogError> {
-        self.check_open()?;
-        if entries.first().is_none_or(|entry| entry.id.index != from) {
-            return Err(LogError::OutOfOrder(format!("the entries do not begin at {from}")));
-        }
-        self.check_entries(entries)?;
-        self.make_room(entries.iter().map(entry_bytes))?;
-        self.put_entries(entries)
     }
 
     /// Makes everything durable that was appended. Returns the number of the last write.

@@ -76,7 +76,7 @@ pub struct Revision(u64);
 pub struct LeaseId(u64);
 
 macro_rules! plain_number {
-    ($name:ident) => {
+    ($($name:ident),+) => {$(
         impl $name {
             /// Wraps a number.
             #[inline]
@@ -91,32 +91,21 @@ macro_rules! plain_number {
             }
         }
 
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                write!(f, "{}", self.0)
+            }
+        }
+
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 fmt::Display::fmt(self, f)
             }
         }
-    };
-}
-
-macro_rules! shown_as {
-    ($format:literal: $($name:ident),+) => {$(
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, $format, self.0)
-            }
-        }
     )+};
 }
 
-plain_number!(NodeId);
-plain_number!(ClusterId);
-plain_number!(Term);
-plain_number!(LogIndex);
-plain_number!(WriteSeq);
-plain_number!(Revision);
-plain_number!(LeaseId);
-shown_as!("{}": NodeId, ClusterId, Term, LogIndex, WriteSeq, Revision, LeaseId);
+plain_number!(NodeId, ClusterId, Term, LogIndex, WriteSeq, Revision, LeaseId);
 
 macro_rules! counts_up {
     ($($name:ident),+) => {$(

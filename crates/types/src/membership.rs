@@ -216,7 +216,7 @@ impl Membership {
     /// # Errors
     /// If one does not hold.
     pub fn check(&self) -> Result<(), MembershipError> {
-        self.json().map(drop)
+        self.encode().map(drop)
     }
 
     /// Its JSON, without whitespace.
@@ -224,25 +224,6 @@ impl Membership {
     /// # Errors
     /// If [`Self::check`] fails.
     pub fn encode(&self) -> Result<Vec<u8>, MembershipError> {
-        self.json()
-    }
-
-    /// Decodes what [`Self::encode`] wrote, and nothing else.
-    ///
-    /// # Errors
-    /// If the bytes are not the encoding of a membership whose invariants hold.
-    pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
-        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
-        // The message may quote a field's name, control characters included.
-        let said =
-            |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
-        let membership: Self = serde_json::from_slice(json).map_err(said)?;
-        check(membership.json()? == json, || "it is not spelled as this program would".to_owned())?;
-        Ok(membership)
-    }
-
-    /// Its JSON, once the invariants are checked.
-    fn json(&self) -> Result<Vec<u8>, MembershipError> {
         check(self.index.get() < MAX_COUNTER, || format!("no log reaches index {}", self.index))?;
         check(self.members.len() <= MAX_MEMBERS, || format!("it has {} members", self.members.len()))?;
         check(!self.voters.is_empty(), || "it has no voters".to_owned())?;
@@ -263,6 +244,20 @@ impl Membership {
         let json = serde_json::to_vec(self).map_err(|error| MembershipError(error.to_string()))?;
         check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
         Ok(json)
+    }
+
+    /// Decodes what [`Self::encode`] wrote, and nothing else.
+    ///
+    /// # Errors
+    /// If the bytes are not the encoding of a membership whose invariants hold.
+    pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
+        check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
+        // The message may quote a field's name, control characters included.
+        let said =
+            |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
+        let membership: Self = serde_json::from_slice(json).map_err(said)?;
+        check(membership.encode()? == json, || "it is not spelled as this program would".to_owned())?;
+        Ok(membership)
     }
 }
 

@@ -24,11 +24,7 @@ pub(super) fn snapshot(format: Format, answer: v1::SnapshotResponse) -> String {
             format!("index {}, keys {}, bytes {}\n", answer.index, answer.keys, answer.size_bytes)
         }
         Format::Json => line(&answer),
-        Format::Table => {
-            let mut table = table(&["INDEX", "KEYS", "BYTES"]);
-            table.add_row([answer.index, answer.keys, answer.size_bytes].map(|number| number.to_string()));
-            format!("{table}\n")
-        }
+        Format::Table => table(&["INDEX", "KEYS", "BYTES"], [[answer.index, answer.keys, answer.size_bytes]]),
     }
 }
 
@@ -70,16 +66,15 @@ pub(super) fn restored(format: Format, dir: &Path, restored: &RestoreReport) -> 
             }),
         )),
         Format::Table => {
-            let mut table = table(&["DIR", "NAME", "CLUSTER", "INDEX", "REVISION", "KEYS"]);
-            table.add_row([
+            let row = [
                 shown(dir),
                 meta.name.clone(),
                 meta.cluster_id.to_string(),
                 header.last.index.to_string(),
                 header.revision.to_string(),
                 header.keys.to_string(),
-            ]);
-            format!("{table}\n")
+            ];
+            table(&["DIR", "NAME", "CLUSTER", "INDEX", "REVISION", "KEYS"], [row])
         }
     }
 }
@@ -134,11 +129,8 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
 }
 
 fn parts_table(parts: &[Part]) -> String {
-    let mut table = table(&["PATH", "WHAT", "STATE", "FOUND"]);
-    for Part { kind, path, state, words } in parts {
-        table.add_row([path, *kind, *state, words]);
-    }
-    format!("{table}\n")
+    let rows = parts.iter().map(|Part { kind, path, state, words }| [path, *kind, *state, words]);
+    table(&["PATH", "WHAT", "STATE", "FOUND"], rows)
 }
 
 fn words(facts: &FileFacts) -> String {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::cli::args::Format;
 use crate::cli::render::{line, table};
@@ -24,7 +24,7 @@ pub(super) fn report(format: Format, report: &Report) -> String {
         Format::Simple => rows(report).iter().map(Row::line).collect::<String>() + &notes(report),
         Format::Json => line(&document(report)),
         Format::Table => {
-            let mut table = table(&[
+            let head = [
                 "PART",
                 "OPERATIONS",
                 "OK",
@@ -37,16 +37,16 @@ pub(super) fn report(format: Format, report: &Report) -> String {
                 "NOT APPLIED",
                 "UNKNOWN",
                 "OTHER",
-            ]);
-            for row in rows(report) {
+            ];
+            let rows = rows(report).into_iter().map(|row| {
                 let tally = row.tally;
                 let mut cells = vec![row.part.to_owned(), row.kind.to_owned(), tally.succeeded().to_string()];
                 cells.push(format!("{:.1}", row.per_second()));
                 cells.extend(row.latencies().map(|(_, latency)| latency));
                 cells.extend([tally.not_applied, tally.unknown, tally.other].map(|count| count.to_string()));
-                table.add_row(cells);
-            }
-            format!("{table}\n{}", notes(report))
+                cells
+            });
+            table(&head, rows) + &notes(report)
         }
     }
 }
@@ -122,32 +122,23 @@ fn per_second(tally: &Tally, elapsed: Duration) -> f64 {
 }
 
 fn document(report: &Report) -> Value {
-    let mut document = Map::new();
-    document.insert("seed".to_owned(), json!(report.seed));
-    document.insert("interrupted".to_owned(), json!(report.interrupted));
+    let mut document = json!({"seed": report.seed, "interrupted": report.interrupted});
     if let Some(fill) = &report.fill {
         let writes = tally_document(&fill.writes, fill.elapsed);
-        document.insert("fill".to_owned(), json!({"seconds": fill.elapsed.as_secs_f64(), "writes": writes}));
+        document["fill"] = json!({"seconds": fill.elapsed.as_secs_f64(), "writes": writes});
     }
     if let Some(run) = &report.run {
-        let run = json!({
+        document["run"] = json!({
             "seconds": run.elapsed.as_secs_f64(),
             "reads": tally_document(&run.reads, run.elapsed),
             "writes": tally_document(&run.writes, run.elapsed),
             "unsent": run.unsent,
         });
-        document.insert("run".to_owned(), run);
     }
     if let Some(check) = &report.check {
-        let check = json!({
-            "keys": check.keys,
-            "wrong": check.wrong,
-            "unread": check.unread,
-            "findings": check.findings,
-        });
-        document.insert("check".to_owned(), check);
+        document["check"] = json!(check);
     }
-    Value::Object(document)
+    document
 }
 
 fn tally_document(tally: &Tally, elapsed: Duration) -> Value {

@@ -31,24 +31,18 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     loop {
         interval.tick().await;
         let statuses = join_all(clients.iter().map(Client::status)).await;
-        if !ready && statuses.iter().any(is_denied) && all_serve(&clients).await {
-            // Whether it serves is all that a node tells without a token.
-            ready = true;
-            if events.send(Event::Ready).await.is_err() {
-                return;
+        // Whether it serves is all that a node tells without a token.
+        let needs_token = statuses.iter().any(is_denied);
+        if !needs_token {
+            let seen: Vec<Option<Observation>> =
+                statuses.into_iter().map(|status| status.ok().map(Observation::from)).collect();
+            for line in news.observe(&seen) {
+                if events.send(Event::News(line)).await.is_err() {
+                    return;
+                }
             }
         }
-        if statuses.iter().any(is_denied) {
-            continue;
-        }
-        let seen: Vec<Option<Observation>> =
-            statuses.into_iter().map(|status| status.ok().map(Observation::from)).collect();
-        for line in news.observe(&seen) {
-            if events.send(Event::News(line)).await.is_err() {
-                return;
-            }
-        }
-        if !ready && news.has_leader() && all_serve(&clients).await {
+        if !ready && (needs_token || news.has_leader()) && all_serve(&clients).await {
             ready = true;
             if events.send(Event::Ready).await.is_err() {
                 return;

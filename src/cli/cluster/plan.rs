@@ -128,7 +128,7 @@ impl Plan {
         let arguments = std::iter::once("lograft".to_owned()).chain(self.founding_arguments(node));
         let cli = Cli::try_parse_from(arguments).map_err(|error| one_line(&error.render().to_string()))?;
         let Verb::Serve(args) = cli.verb else { unreachable!("the arguments begin with serve") };
-        let layers = serve::layers(&args).map_err(|failure| failure.message)?;
+        let layers = serve::layers(&args.flags).map_err(|failure| failure.message)?;
         ServerConfig::from_layers(&layers).map_err(|error| error.to_string())
     }
 

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
-use super::{ClientArgs, Format, config_file_flag, flag};
-use lograft_config::{CONFIG_FILE_SETTING, SETTINGS, Setting};
+use super::{ClientArgs, Format, config_file_flag, flag, given_settings};
+use lograft_config::{SETTINGS, Setting};
 
 pub(super) const BACKUP_NOTES: &str = "\
 Examples:
@@ -39,12 +39,6 @@ Examples:
 
 Nothing is changed. The exit code is 0 if everything is whole, 1 if something is damaged,
 3 if it is neither a data directory nor a database file.";
-
-#[derive(Debug, Args)]
-pub struct SnapshotArgs {
-    #[command(flatten)]
-    pub client: ClientArgs,
-}
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
@@ -89,10 +83,7 @@ const SHOWN: [&str; 4] = ["name", "data-dir", "initial-cluster", "initial-cluste
 
 impl FromArgMatches for RestoreSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let names = SETTINGS.iter().map(|setting| setting.name).chain([CONFIG_FILE_SETTING]);
-        let flags =
-            names.filter_map(|name| Some((name.to_owned(), matches.get_one::<String>(name)?.clone())));
-        Ok(Self { flags: flags.collect() })
+        Ok(Self { flags: given_settings(matches) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

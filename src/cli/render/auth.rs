@@ -1,7 +1,5 @@
 //! Roles and users.
 
-use comfy_table::Table;
-
 use super::{cell, line, table};
 use crate::cli::args::Format;
 use lograft_client::v1;
@@ -25,10 +23,10 @@ pub(in super::super) fn enabled(format: Format, auth: v1::ShowAuthResponse) -> S
         |user: &&v1::User| auth.roles.iter().any(|role| role.operator && user.roles.contains(&role.name));
     let operators: Vec<_> = auth.users.iter().filter(is_operator).map(|user| &*user.name).collect();
     let tokens = match auth.tokens.len() {
-        0 => "there are no tokens: users need certificates".to_owned(),
-        _ => token_table(&auth).to_string(),
+        0 => "there are no tokens: users need certificates\n".to_owned(),
+        _ => token_table(&auth),
     };
-    format!("OK\noperators: {}\n{tokens}\n", operators.join(", "))
+    format!("OK\noperators: {}\n{tokens}", operators.join(", "))
 }
 
 /// All tokens, as the cluster knows them.
@@ -40,7 +38,7 @@ pub(in super::super) fn tokens(format: Format, auth: v1::ShowAuthResponse) -> St
             };
             auth.tokens.iter().map(line).collect()
         }
-        Format::Table => format!("{}\n", token_table(&auth)),
+        Format::Table => token_table(&auth),
         Format::Json => line(&auth),
     }
 }
@@ -54,13 +52,12 @@ fn at(seconds: u64, otherwise: &str) -> String {
     if seconds == 0 { otherwise.to_owned() } else { date(seconds) }
 }
 
-fn token_table(auth: &v1::ShowAuthResponse) -> Table {
-    let mut tokens = table(&["TOKEN", "USER", "CREATED", "EXPIRES"]);
-    for token in &auth.tokens {
+fn token_table(auth: &v1::ShowAuthResponse) -> String {
+    let rows = auth.tokens.iter().map(|token| {
         let (created, expires) = (at(token.created_s, ""), at(token.expires_s, "never"));
-        tokens.add_row([id(token), token.user.clone(), created, expires]);
-    }
-    tokens
+        [id(token), token.user.clone(), created, expires]
+    });
+    table(&["TOKEN", "USER", "CREATED", "EXPIRES"], rows)
 }
 
 /// All roles, users and tokens.
@@ -68,16 +65,15 @@ pub(in super::super) fn shown(format: Format, auth: v1::ShowAuthResponse) -> Str
     if format == Format::Json {
         return line(&auth);
     }
-    let users = user_table(&auth);
     let state = if auth.enabled { "rights are checked" } else { "rights are not checked" };
-    format!("{state}\n{}\n{users}\n{}\n", role_table(&auth), token_table(&auth))
+    format!("{state}\n{}{}{}", role_table(&auth), user_table(&auth), token_table(&auth))
 }
 
 /// All roles.
 pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Json => line(&auth),
-        Format::Simple | Format::Table => format!("{}\n", role_table(&auth)),
+        Format::Simple | Format::Table => role_table(&auth),
     }
 }
 
@@ -85,24 +81,22 @@ pub(in super::super) fn roles(format: Format, auth: v1::ShowAuthResponse) -> Str
 pub(in super::super) fn users(format: Format, auth: v1::ShowAuthResponse) -> String {
     match format {
         Format::Json => line(&auth),
-        Format::Simple | Format::Table => format!("{}\n", user_table(&auth)),
+        Format::Simple | Format::Table => user_table(&auth),
     }
 }
 
-fn user_table(auth: &v1::ShowAuthResponse) -> Table {
-    let mut users = table(&["USER", "ROLES", "USED OF THEIR QUOTAS"]);
-    for user in &auth.users {
+fn user_table(auth: &v1::ShowAuthResponse) -> String {
+    let rows = auth.users.iter().map(|user| {
         let roles = auth.roles.iter().filter(|role| user.roles.contains(&role.name));
         let quotas = roles.map(|role| (&role.name, used(role))).filter(|(_, used)| !used.is_empty());
         let quotas: Vec<_> = quotas.map(|(role, used)| format!("{role}: {used}")).collect();
-        users.add_row([user.name.clone(), user.roles.join(", "), quotas.join("; ")]);
-    }
-    users
+        [user.name.clone(), user.roles.join(", "), quotas.join("; ")]
+    });
+    table(&["USER", "ROLES", "USED OF THEIR QUOTAS"], rows)
 }
 
-fn role_table(auth: &v1::ShowAuthResponse) -> Table {
-    let mut roles = table(&["ROLE", "READ", "WRITE", "ALSO", "USED OF ITS QUOTA"]);
-    for role in &auth.roles {
+fn role_table(auth: &v1::ShowAuthResponse) -> String {
+    let rows = auth.roles.iter().map(|role| {
         let prefixes = |has: fn(&v1::KeyRight) -> bool| {
             let prefix = |right: &v1::KeyRight| match (&*right.prefix, &*right.prefix_bytes) {
                 ("", b"") => "all keys".to_owned(),
@@ -119,9 +113,9 @@ fn role_table(auth: &v1::ShowAuthResponse) -> Table {
             (role.lease, "lease"),
         ];
         let also: Vec<_> = switches.into_iter().filter(|(is_on, _)| *is_on).map(|(_, name)| name).collect();
-        roles.add_row([role.name.clone(), read, write, also.join(", "), used(role)]);
-    }
-    roles
+        [role.name.clone(), read, write, also.join(", "), used(role)]
+    });
+    table(&["ROLE", "READ", "WRITE", "ALSO", "USED OF ITS QUOTA"], rows)
 }
 
 /// How much of its quota a role uses: `12 of 1000 keys`.

@@ -40,11 +40,10 @@ pub(in super::super) fn time_to_live(format: Format, answer: v1::TimeToLiveRespo
         }
         Format::Json => line(&answer).into(),
         Format::Table => {
-            let mut table = table(&["LEASE", "TTL MS", "LEFT MS", "KEYS"]);
             let keys: Vec<_> = answer.kvs.iter().map(|kv| cell(kv.raw_key())).collect();
-            let numbers = [id_text(answer.id), answer.ttl_ms.to_string(), answer.left_ms.to_string()];
-            table.add_row(numbers.into_iter().chain([keys.join("\n")]));
-            format!("{table}\n").into()
+            let row =
+                [id_text(answer.id), answer.ttl_ms.to_string(), answer.left_ms.to_string(), keys.join("\n")];
+            table(&["LEASE", "TTL MS", "LEFT MS", "KEYS"], [row]).into()
         }
     }
 }
@@ -55,12 +54,11 @@ pub(in super::super) fn list(format: Format, answer: v1::LeaseListResponse) -> S
         Format::Simple => answer.leases.iter().map(lease_line).collect(),
         Format::Json => line(&answer),
         Format::Table => {
-            let mut table = table(&["LEASE", "TTL MS", "OWNER", "NAME", "GRANTED"]);
-            for v1::LeaseInfo { id, ttl_ms, owner, name, granted_s } in answer.leases {
+            let row = |v1::LeaseInfo { id, ttl_ms, owner, name, granted_s }| {
                 let granted = if granted_s == 0 { String::new() } else { date(granted_s) };
-                table.add_row([id_text(id), ttl_ms.to_string(), owner, visible(&name, ""), granted]);
-            }
-            format!("{table}\n")
+                [id_text(id), ttl_ms.to_string(), owner, visible(&name, ""), granted]
+            };
+            table(&["LEASE", "TTL MS", "OWNER", "NAME", "GRANTED"], answer.leases.into_iter().map(row))
         }
     }
 }
@@ -77,7 +75,5 @@ fn lease_line(lease: &v1::LeaseInfo) -> String {
 }
 
 fn lease_table(id: u64, ttl_ms: u64) -> String {
-    let mut table = table(&["LEASE", "TTL MS"]);
-    table.add_row([id_text(id), ttl_ms.to_string()]);
-    format!("{table}\n")
+    table(&["LEASE", "TTL MS"], [[id_text(id), ttl_ms.to_string()]])
 }

@@ -195,21 +195,13 @@ fn append(json: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
 struct RawOp<'a> {
     #[serde(borrow)]
     command: Text<'a>,
-    #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow)]
     key64: Option<Text<'a>>,
-    #[serde(borrow)]
     value: Option<Text<'a>>,
-    #[serde(borrow)]
     value64: Option<Text<'a>>,
-    #[serde(borrow)]
     start: Option<Text<'a>>,
-    #[serde(borrow)]
     start64: Option<Text<'a>>,
-    #[serde(borrow)]
     end: Option<Text<'a>>,
-    #[serde(borrow)]
     end64: Option<Text<'a>>,
     limit: Option<u32>,
     max_bytes: Option<usize>,
@@ -217,7 +209,6 @@ struct RawOp<'a> {
     max_create_revision: Option<Revision>,
     min_mod_revision: Option<Revision>,
     max_mod_revision: Option<Revision>,
-    #[serde(borrow)]
     sort: Option<Text<'a>>,
     reverse: Option<bool>,
     keys_only: Option<bool>,
@@ -227,14 +218,10 @@ struct RawOp<'a> {
     keep_lease: Option<bool>,
     keep_value: Option<bool>,
     if_lease: Option<LeaseId>,
-    #[serde(borrow)]
     compare: Option<Vec<RawCompare<'a>>>,
-    #[serde(borrow)]
     success: Option<Vec<RawOp<'a>>>,
-    #[serde(borrow)]
     failure: Option<Vec<RawOp<'a>>>,
     user: Option<Signer>,
-    #[serde(borrow)]
     request_id: Option<Text<'a>>,
     issued_revision: Option<Revision>,
 }
@@ -244,17 +231,11 @@ struct RawOp<'a> {
 struct RawCompare<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow)]
     key64: Option<Text<'a>>,
-    #[serde(borrow)]
     prefix: Option<Text<'a>>,
-    #[serde(borrow)]
     prefix64: Option<Text<'a>>,
-    #[serde(borrow)]
     result: Text<'a>,
-    #[serde(borrow)]
     value: Option<Text<'a>>,
-    #[serde(borrow)]
     value64: Option<Text<'a>>,
     version: Option<u64>,
     create_revision: Option<Revision>,

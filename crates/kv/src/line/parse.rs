@@ -117,12 +117,12 @@ fn parse_plain(lines: &[u8]) -> Option<ParsedLine> {
         None => LeaseId::NONE,
     };
     skip(&mut rest, b"}\n")?;
-    let numbers = Numbers { create_revision, mod_revision, version, lease };
-    if key.is_empty() || !numbers.are_possible() {
+    let value = Bytes::copy_from_slice(value);
+    let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
+    if key.is_empty() || !is_possible(&versioned) {
         return None;
     }
-    let value = Bytes::copy_from_slice(value);
-    Some((Line::Pair(Key::from(key), numbers.of(value)), lines.len() - rest.len()))
+    Some((Line::Pair(Key::from(key), versioned), lines.len() - rest.len()))
 }
 
 /// Takes a number as [`Line::append_to`] writes it.
@@ -185,11 +185,8 @@ fn first_field(line: &[u8]) -> Option<&str> {
 struct RawPair<'a> {
     #[serde(borrow)]
     key: Option<Text<'a>>,
-    #[serde(borrow)]
     key64: Option<Text<'a>>,
-    #[serde(borrow)]
     value: Option<Text<'a>>,
-    #[serde(borrow)]
     value64: Option<Text<'a>>,
     create_revision: Revision,
     mod_revision: Revision,
@@ -223,7 +220,6 @@ struct RawLease {
 struct RawDeletion<'a> {
     #[serde(borrow)]
     deleted: Option<Text<'a>>,
-    #[serde(borrow)]
     deleted64: Option<Text<'a>>,
     revision: Revision,
 }
@@ -248,26 +244,9 @@ struct RawForgotten {
     forgotten: Revision,
 }
 
-/// The history of a key, and its lease.
-struct Numbers {
-    create_revision: Revision,
-    mod_revision: Revision,
-    version: u64,
-    lease: LeaseId,
-}
-
-impl Numbers {
-    /// Whether a key can have these numbers. The first change takes revision 2.
-    fn are_possible(&self) -> bool {
-        self.create_revision > Revision::EMPTY_STORE
-            && self.mod_revision >= self.create_revision
-            && self.version > 0
-    }
-
-    fn of(self, value: Bytes) -> VersionedValue {
-        let Self { create_revision, mod_revision, version, lease } = self;
-        VersionedValue { value, create_revision, mod_revision, version, lease }
-    }
+/// Whether a key can have these numbers. The first change takes revision 2.
+fn is_possible(&VersionedValue { create_revision, mod_revision, version, .. }: &VersionedValue) -> bool {
+    create_revision > Revision::EMPTY_STORE && mod_revision >= create_revision && version > 0
 }
 
 fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
@@ -325,13 +304,13 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
 fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
     let raw: RawPair<'_> = parse_json(line)?;
     let key = key_of("key", raw.key, raw.key64)?;
-    let value = bytes_of("value", raw.value, raw.value64)?;
+    let value = Bytes::from(bytes_of("value", raw.value, raw.value64)?.into_boxed_slice());
     let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
-    let numbers = Numbers { create_revision, mod_revision, version, lease };
-    if !numbers.are_possible() {
+    let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
+    if !is_possible(&versioned) {
         return Err("revisions or a version that no key has".to_owned());
     }
-    Ok(Line::Pair(key, numbers.of(Bytes::from(value.into_boxed_slice()))))
+    Ok(Line::Pair(key, versioned))
 }
 
 /// A field's bytes, from whichever form is present.

@@ -135,7 +135,7 @@ impl<'c> Growth<'c> {
 impl Store {
     /// What there is of what a role has a quota of, but for watches. All 0 if it has none.
     pub fn resources_of(&self, role: &str) -> Resources {
-        let Some(quota) = self.guard.quotas().get(role) else { return Resources::default() };
+        let Some(quota) = self.guard.quota(role) else { return Resources::default() };
         let Usage { keys, bytes } = quota.usage(self);
         Resources { keys, bytes, leases: quota.leases(self), watches: 0 }
     }
@@ -146,10 +146,9 @@ impl Store {
         user: Option<&str>,
         growth: impl FnOnce() -> Growth<'c>,
     ) -> (Option<Refusal>, usize) {
-        let quotas = self.guard.quotas();
         let roles =
             user.zip(self.guard()).and_then(|(user, access)| access.users.get(user)).map(|user| &user.roles);
-        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, quotas.get(role)?)));
+        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, self.guard.quota(role)?)));
         let mut quotas = quotas.peekable();
         if quotas.peek().is_none() {
             return (None, 0);

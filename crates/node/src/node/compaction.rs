@@ -7,7 +7,7 @@ use lograft_types::{LogIndex, NodeId, Term};
 use super::Node;
 use super::step::StepPayloads;
 use crate::database_file::SnapshotInfo;
-use crate::event::{Effects, SnapshotFailure};
+use crate::event::Effects;
 use crate::request::{ClientToken, RequestError, ResponseBody};
 use crate::snapshots::database_header;
 
@@ -38,7 +38,7 @@ impl Node {
     /// A database file was written, or could not be.
     pub(super) fn on_snapshot_written(
         &mut self,
-        result: Result<SnapshotInfo, SnapshotFailure>,
+        result: Result<SnapshotInfo, String>,
         effects: &mut Effects,
     ) {
         match result {
@@ -46,7 +46,7 @@ impl Node {
                 self.snapshots.written(info, view!(self), &self.credit);
                 self.answer_snapshot_requests(effects);
             }
-            Err(SnapshotFailure { reason }) => {
+            Err(reason) => {
                 self.snapshots.not_written(&reason, &self.config);
                 self.fail_snapshot_requests(&reason, effects);
             }

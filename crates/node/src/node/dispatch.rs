@@ -35,30 +35,29 @@ impl Node {
         timeout_ms: u64,
         effects: &mut Effects,
     ) {
+        let origin = Origin::Client(token);
         let (read, consistency) = match request {
             ClientRequest::Write(command) => {
                 if let Err(error) = check_level(view!(self), &command) {
                     effects.client_responses.push((token, Err(error)));
                     return;
                 }
-                let operation = Operation::Write { payload: command.encode(), origin: Origin::Client(token) };
-                self.pending.park(operation, timeout_ms);
+                self.pending.park(Operation::Write { payload: command.encode(), origin }, timeout_ms);
                 return;
             }
             ClientRequest::Get { key, consistency } => (Read::Get(key), consistency),
             ClientRequest::List { selection, consistency } => (Read::List(selection), consistency),
             ClientRequest::View { consistency } => (Read::View, consistency),
             ClientRequest::Lease { lease, keeps_alive } => {
-                let origin = Origin::Client(token);
                 self.pending.park(Operation::Lease { lease, keeps_alive, origin }, timeout_ms);
                 return;
             }
             ClientRequest::HandOver { to } => {
-                self.pending.park(Operation::HandOver { to, origin: Origin::Client(token) }, timeout_ms);
+                self.pending.park(Operation::HandOver { to, origin }, timeout_ms);
                 return;
             }
             ClientRequest::ChangeMembers(changes) => {
-                self.pending.park(Operation::Change { changes, origin: Origin::Client(token) }, timeout_ms);
+                self.pending.park(Operation::Change { changes, origin }, timeout_ms);
                 return;
             }
             ClientRequest::Members => {
@@ -131,14 +130,13 @@ impl Node {
             effects.forward_responses.push((token, Err(self.not_leader())));
             return;
         }
+        let origin = Origin::Peer(token);
         let operation = match request {
-            ForwardRequest::Write(payload) => Operation::Write { payload, origin: Origin::Peer(token) },
+            ForwardRequest::Write(payload) => Operation::Write { payload, origin },
             ForwardRequest::ReadIndex => Operation::ReadIndex { token },
-            ForwardRequest::Lease { lease, keeps_alive } => {
-                Operation::Lease { lease, keeps_alive, origin: Origin::Peer(token) }
-            }
-            ForwardRequest::HandOver(to) => Operation::HandOver { to, origin: Origin::Peer(token) },
-            ForwardRequest::Change(changes) => Operation::Change { changes, origin: Origin::Peer(token) },
+            ForwardRequest::Lease { lease, keeps_alive } => Operation::Lease { lease, keeps_alive, origin },
+            ForwardRequest::HandOver(to) => Operation::HandOver { to, origin },
+            ForwardRequest::Change(changes) => Operation::Change { changes, origin },
         };
         self.forwarding.received();
         self.pending.park(operation, timeout_ms);

@@ -346,7 +346,7 @@ impl Life {
     fn snapshot_written(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let Some(info) = self.writing.take() else { return Event::Ticks(1) };
         let is_written = choices.byte() < 200;
-        let failure = SnapshotFailure { reason: "the disk is full".to_owned() };
+        let failure = "the disk is full".to_owned();
         Event::SnapshotWritten(if is_written { Ok(info) } else { Err(failure) })
     }
 

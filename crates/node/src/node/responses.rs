@@ -8,7 +8,7 @@ use lograft_raft::ReadOutcome;
 use lograft_types::{EntryId, LogIndex, Revision, mark};
 
 use super::Node;
-use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse, ForwardToken};
+use crate::event::{Effects, ForwardFailure, ForwardId, ForwardResponse};
 use crate::failure::{may_have_an_effect, refuse, timed_out, unknown_outcome};
 use crate::forwarding::Reply;
 use crate::pending::{Kind, Operation, Origin, Read, WaiterId};
@@ -113,19 +113,14 @@ impl Node {
             ReadOutcome::ReadAt { id, index } => {
                 let mut local = BTreeSet::new();
                 for waiter in self.pending.take_confirming(id) {
-                    let kind = self.pending.get(waiter).map(|waiter| waiter.operation.kind());
-                    if kind == Some(Kind::Change) {
+                    let operation = self.pending.get(waiter).map(|waiter| &waiter.operation);
+                    if let Some(Operation::Change { .. }) = operation {
                         self.answer_unchanged(waiter, effects);
-                        continue;
-                    }
-                    match self.forward_token(waiter) {
-                        Some(token) => {
-                            self.pending.finish(waiter);
-                            effects.forward_responses.push((token, Ok(ForwardResponse::ReadAt(index))));
-                        }
-                        None => {
-                            local.insert(waiter);
-                        }
+                    } else if let Some(&Operation::ReadIndex { token }) = operation {
+                        self.pending.finish(waiter);
+                        effects.forward_responses.push((token, Ok(ForwardResponse::ReadAt(index))));
+                    } else {
+                        local.insert(waiter);
                     }
                 }
                 if !local.is_empty() {
@@ -143,19 +138,6 @@ impl Node {
                     }
                 }
             }
-        }
-    }
-
-    /// The peer's token, if this request waits for a read index on behalf of a peer.
-    fn forward_token(&self, waiter: WaiterId) -> Option<ForwardToken> {
-        match self.pending.get(waiter)?.operation {
-            Operation::ReadIndex { token } => Some(token),
-            Operation::Read { .. }
-            | Operation::Answered { .. }
-            | Operation::Write { .. }
-            | Operation::Lease { .. }
-            | Operation::HandOver { .. }
-            | Operation::Change { .. } => None,
         }
     }
 

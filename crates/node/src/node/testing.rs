@@ -281,7 +281,7 @@ impl Bench {
     pub(super) fn unwritten(&mut self) {
         self.snapshot = None;
         let reason = "the disk is full".to_owned();
-        self.turn([Event::SnapshotWritten(Err(SnapshotFailure { reason }))]);
+        self.turn([Event::SnapshotWritten(Err(reason))]);
     }
 
     fn last_request(&self, to: NodeId, wanted: impl Fn(&PeerMessage) -> bool) -> raft::AppendEntries {

@@ -20,12 +20,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use lograft_storage::database::{self, BackupStamp, DatabaseError, DatabaseFile, DatabaseHeader};
-use lograft_storage::{Directory, DirectoryError, FORMAT_VERSION, HostOs, Meta, Standing};
-use lograft_types::{LogIndex, Membership, MembershipError};
+use lograft_storage::{Directory, DirectoryError, HostOs, Meta, Standing};
+use lograft_types::{Membership, MembershipError};
 
 use crate::backup::receiver::parent_of;
 use crate::backup::source::{PipeError, STDIN, Source};
-use crate::server::new_incarnation;
+use crate::server::new_meta;
 use lograft_actor::snapshot_files::{drive, load_threads};
 use lograft_config::{ConfigError, ServerConfig};
 
@@ -108,22 +108,14 @@ pub fn restore(
         DatabaseHeader { cluster: founded.identity.cluster, configuration, ..backup.header().clone() };
     let new = copy(&backup, directory.path(), header, &mut written)?;
     directory.initialize(Meta {
-        format_version: FORMAT_VERSION,
         cluster_id: founded.identity.cluster,
         node_id: founded.identity.node,
-        name: config.name.clone(),
-        incarnation: new_incarnation(),
         standing: Standing::Restored,
-        added_index: LogIndex::ZERO,
         members: founded.members,
-        founders: Vec::new(),
-        has_log: false,
-        founded_alone_s: None,
         replaces: Some(backup.header().cluster),
-        peer_url: None,
-        reached_at: None,
         restored_from: Some(backup.id()),
         cluster_token: Some(config.cluster_token().to_owned()),
+        ..new_meta(config)
     })?;
     Ok(RestoreReport {
         meta: directory.meta().expect("it was initialized").clone(),

@@ -84,13 +84,8 @@ impl Dialer {
     ///
     /// # Errors
     /// Nobody answers there, or somebody else.
-    pub(crate) async fn connect(
-        &self,
-        member: &str,
-        url: &str,
-        settings: impl FnOnce(Endpoint) -> Endpoint,
-    ) -> Result<Channel, Error> {
-        self.channel(member, url, settings, true).await
+    pub(crate) async fn connect(&self, member: &str, url: &str) -> Result<Channel, Error> {
+        self.channel(member, url, |endpoint| endpoint, true).await
     }
 
     /// The same for a channel that ends with its first connection. What a handshake has said holds only for that one: a second

@@ -14,6 +14,7 @@
 //! without TLS is trusted.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use axum::BoxError;
@@ -28,6 +29,7 @@ use tonic::server::NamedService;
 
 use super::RaftService;
 use super::proof::Proof;
+use crate::tls::Certificate;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 
 /// The largest request that is decoded before its sender is authenticated: the largest valid handshake fits.
@@ -59,8 +61,8 @@ impl Gate {
         if SMALL_CALLS.contains(&method) {
             return self.for_small_calls.call(request).await;
         }
-        if let Some(certificate) = request.extensions().get().cloned() {
-            let (mut proof, must_be_known) = (self.service.proof(certificate), method == "Forward");
+        if request.extensions().get::<Arc<Certificate>>().is_some() {
+            let (mut proof, must_be_known) = (self.service.proof(request.extensions()), method == "Forward");
             if let Err(status) = self.service.authenticate(&mut proof, false).await {
                 return Ok(status.into_http());
             }

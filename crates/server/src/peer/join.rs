@@ -449,24 +449,18 @@ impl AddressChange {
         let question = v1::JoinRequest {
             name: self.name.clone(),
             incarnation: self.incarnation,
-            cluster_id: 0,
             feature_level: level::CURRENT,
             peer_urls: vec![self.peer_url.clone()],
-            is_restored: false,
-            protocol: PROTOCOL,
+            ..join_request()
         };
-        let response = ask(dialer, member, url, question).await?;
-        if response.answer() != Answer::Joined {
-            return Err(response.reason);
-        }
-        let membership = Membership::decode(&response.membership).map_err(|error| error.to_string())?;
+        let membership = members(dialer, member, url, question).await?;
         let known = membership.find(&self.name).map(|member| member.peer_urls.as_slice());
         let is_changed = known == Some(std::slice::from_ref(&self.peer_url));
         is_changed.then_some(()).ok_or_else(|| "its configuration does not have the new address".to_owned())
     }
 }
 
-/// The members of a node's cluster, as this one of them knows them.
+/// The members of the cluster of the node that `question` names, as this one of them knows them.
 ///
 /// # Errors
 /// It does not answer, or does not know the node.
@@ -474,10 +468,8 @@ pub(crate) async fn members(
     dialer: &Dialer,
     member: &str,
     url: &str,
-    name: String,
-    incarnation: u64,
+    question: v1::JoinRequest,
 ) -> Result<Membership, String> {
-    let question = v1::JoinRequest { name, incarnation, protocol: PROTOCOL, ..Default::default() };
     let response = ask(dialer, member, url, question).await?;
     if response.answer() != Answer::Joined {
         return Err(response.reason);
@@ -493,7 +485,7 @@ async fn ask(
     question: v1::JoinRequest,
 ) -> Result<v1::JoinResponse, String> {
     let answer = async {
-        let channel = dialer.connect(member, url, |endpoint| endpoint).await;
+        let channel = dialer.connect(member, url).await;
         let mut client = RaftClient::new(channel.map_err(|error| wording::innermost(&error))?);
         let mut request = Request::new(question);
         request.set_timeout(ANSWER);
@@ -517,6 +509,11 @@ async fn ask(
         }),
         Err(why) => Err(sanitize(&why, MAX_REASON_BYTES)),
     }
+}
+
+/// A request that has only the protocol version.
+pub(super) fn join_request() -> v1::JoinRequest {
+    v1::JoinRequest { protocol: PROTOCOL, ..Default::default() }
 }
 
 /// A response that has only the protocol version.

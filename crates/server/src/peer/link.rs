@@ -26,10 +26,10 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{DiskWatermark, Envelope, ForwardFailure, ForwardId, Introduction, Payloads};
+use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, Introduction, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_storage::{HostOs, LogReader, ReadError};
-use lograft_types::{Entry, Identity, Member, NodeId};
+use lograft_types::{Entry, Member, NodeId};
 use prometheus::Histogram;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -149,7 +149,7 @@ impl Link {
                     info!(peer = %self.peer.name, "the link to the peer has ended: it is not needed any more");
                     return;
                 }
-                Broken::Status(status) => self.learn_of_removal(status).await,
+                Broken::Status(status) => learn_of_removal(&self.actor, status).await,
                 Broken::Connect(_)
                 | Broken::Ended
                 | Broken::OtherNode { .. }
@@ -166,7 +166,7 @@ impl Link {
 
     /// Finds the peer, and delivers over that session and its replacements until one breaks.
     async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, Broken> {
-        self.actor.unreachable(self.peer.id).await?;
+        self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
             info!(peer = %self.peer.name, url = session.url, "linked");
@@ -201,7 +201,7 @@ impl Link {
                 Err(broken) => broken,
             };
             if let Broken::Status(status) = &broken {
-                self.learn_of_removal(status).await;
+                learn_of_removal(&self.actor, status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
             failures.insert(url, format!("{url}: {broken}"));
@@ -223,14 +223,6 @@ impl Link {
     ) -> (&'a String, Duration, Result<Session, Broken>) {
         tokio::time::sleep(pause).await;
         (url, pause, self.connect(url).await)
-    }
-
-    /// Tells the node if the peer's status says that this node was removed.
-    async fn learn_of_removal(&self, status: &Status) {
-        if let Some(index) = wire::removed_at(status) {
-            // An actor that has ended needs to know nothing.
-            let _ = self.actor.removed(index).await;
-        }
     }
 
     async fn unless_closed<T>(&self, work: impl Future<Output = Result<T, Broken>>) -> Result<T, Broken> {
@@ -278,7 +270,8 @@ impl Link {
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
         let answer = client.handshake(hello).await?.into_inner();
         let envelope: Envelope = wire::envelope!(answer);
-        if let Err(refusal) = wire::check_protocol(answer.protocol).and(envelope.check(self.identity())) {
+        if let Err(refusal) = wire::check_protocol(answer.protocol).and(envelope.check(self.actor.identity()))
+        {
             self.actor.refused().await?;
             return Err(Status::failed_precondition(refusal.to_string()).into());
         }
@@ -307,7 +300,9 @@ impl Link {
         };
         let served = self.unless_closed(served).await;
         for forward in self.outbox.link_down() {
-            self.actor.forward_done(forward.id, Err(ForwardFailure::NotTaken)).await?;
+            self.actor
+                .report(Event::ForwardDone { id: forward.id, result: Err(ForwardFailure::NotTaken) })
+                .await?;
         }
         let next = match served {
             Ok((next, responses)) => {
@@ -319,7 +314,7 @@ impl Link {
                 Err(broken)
             }
         };
-        self.actor.link_lost(self.peer.id).await?;
+        self.actor.report(Event::LinkLost { to: self.peer.id }).await?;
         next
     }
 
@@ -460,9 +455,7 @@ impl Link {
                     let _ = respond(&port, peer, envelope, response).await;
                 }
                 Err(status) => {
-                    if let Some(index) = wire::removed_at(&status) {
-                        let _ = port.removed(index).await;
-                    }
+                    learn_of_removal(&port, &status).await;
                     debug!(status = wording::of_status(&status), "a vote request got no response");
                 }
             }
@@ -516,11 +509,12 @@ impl Link {
         let entries = match blocking(move || reader.read(first, last, usize::MAX)).await {
             Ok(entries) => entries,
             Err(error) => {
+                let damaged = |index| Event::EntryDamaged { index, reason: error.to_string() };
                 match &error {
-                    ReadError::Corrupt { index, .. } => self.actor.entry_damaged(*index, &error).await?,
+                    ReadError::Corrupt { index, .. } => self.actor.report(damaged(*index)).await?,
                     // The disk does not say which of them it cannot read. If it is a later one, the next attempt begins
                     // closer to it.
-                    ReadError::Io { .. } => self.actor.entry_damaged(first, &error).await?,
+                    ReadError::Io { .. } => self.actor.report(damaged(first)).await?,
                     ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
                         debug!(peer = %self.peer.name, %error, "entries for a peer have left the log");
                     }
@@ -578,13 +572,9 @@ impl Link {
                     ForwardFailure::Lost { reason }
                 }
             };
-            self.actor.forward_done(id, Err(failure)).await?;
+            self.actor.report(Event::ForwardDone { id, result: Err(failure) }).await?;
         }
         Ok(())
-    }
-
-    fn identity(&self) -> Identity {
-        self.actor.identity()
     }
 
     fn envelope(&self) -> Envelope {
@@ -604,6 +594,14 @@ pub(super) fn url(urls: &[String], attempt: usize) -> String {
     urls.get(attempt % urls.len().max(1)).cloned().unwrap_or_default()
 }
 
+/// Tells the node if the peer's refusal says that it was removed.
+async fn learn_of_removal(actor: &PeerHandle, status: &Status) {
+    if let Some(index) = wire::removed_at(status) {
+        // An actor that has ended needs no news.
+        let _ = actor.report(Event::Removed { index }).await;
+    }
+}
+
 /// Passes a response that arrived on the link to `peer` on to the node. A response from any other node is refused and
 /// counted: one member must not be able to vote or acknowledge for another.
 async fn respond(
@@ -613,7 +611,7 @@ async fn respond(
     response: Response,
 ) -> Result<(), ActorGone> {
     if envelope.from == peer {
-        return actor.response(envelope, response).await;
+        return actor.report(Event::PeerResponse { envelope, response }).await;
     }
     warn!(%peer, from = %envelope.from, "a response of another node on the link to a peer is refused");
     actor.refused().await

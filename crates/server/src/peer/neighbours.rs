@@ -56,7 +56,7 @@ impl Neighbours {
         let channel = match known {
             Some(channel) => channel,
             None => {
-                let connecting = self.dialer.connect(&member.name, url, |endpoint| endpoint);
+                let connecting = self.dialer.connect(&member.name, url);
                 let channel = timeout(CONNECT_TIMEOUT, connecting)
                     .await
                     .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;

@@ -18,7 +18,7 @@ use futures_util::future::{self, OptionFuture, join_all};
 use lograft_node::{ClientRequest, Refusal};
 use lograft_types::{ClusterId, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId};
 use tokio::time::{Instant, timeout};
-use tonic::Request;
+use tonic::Extensions;
 
 use super::dialer::Dialer;
 use crate::peer::join;
@@ -26,6 +26,7 @@ use crate::tls::Certificate;
 use lograft_actor::sanitize::sanitize;
 use lograft_actor::shared_answer::SharedAnswer;
 use lograft_actor::{NodeHandle, PeerHandle, RequestOptions};
+use lograft_proto::v1;
 
 /// The other members are asked for news at most this often.
 const NEWS: Duration = Duration::from_secs(1);
@@ -66,8 +67,8 @@ pub(crate) struct Listed {
 #[derive(Debug)]
 pub(crate) struct Registry {
     dialer: Dialer,
-    /// The name and the incarnation of this node, by which the others know it.
-    own: (String, u64),
+    /// Has the name and the incarnation of this node, by which the others know it.
+    question: v1::JoinRequest,
     listed: Vec<Listed>,
     /// Says whether this node is current.
     node: Option<NodeHandle>,
@@ -76,7 +77,8 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(crate) fn new(dialer: Dialer, name: String, incarnation: u64, listed: Vec<Listed>) -> Self {
-        Self { dialer, own: (name, incarnation), listed, node: None, heard: SharedAnswer::default() }
+        let question = v1::JoinRequest { name, incarnation, ..join::join_request() };
+        Self { dialer, question, listed, node: None, heard: SharedAnswer::default() }
     }
 
     /// The same for this node, which knows all members while a majority confirms it.
@@ -102,12 +104,12 @@ impl Registry {
 
     /// Asks all other members: each of them may lag, too.
     fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
-        let (dialer, (name, incarnation), actor) = (self.dialer.clone(), self.own.clone(), actor.clone());
+        let (dialer, question, actor) = (self.dialer.clone(), self.question.clone(), actor.clone());
         let node = self.node.clone();
         async move {
             let ask = async |member: Member| {
                 let url = member.peer_urls.first()?;
-                let said = join::members(&dialer, &member.name, url, name.clone(), incarnation);
+                let said = join::members(&dialer, &member.name, url, question.clone());
                 Some((member.id, timeout(ANSWER, said).await.ok()?.ok()?))
             };
             let asked = actor.members().await;
@@ -172,16 +174,9 @@ impl Belief {
 }
 
 impl Proof {
-    pub(super) fn new(
-        certificate: Option<Arc<Certificate>>,
-        actor: &PeerHandle,
-        registry: Option<Arc<Registry>>,
-    ) -> Self {
-        Self { certificate, actor: actor.clone(), registry, belief: None }
-    }
-
-    pub(super) fn of<T>(request: &Request<T>, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
-        Self::new(request.extensions().get().cloned(), actor, registry)
+    /// The proof of a call with these extensions.
+    pub(super) fn of(call: &Extensions, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
+        Self { certificate: call.get().cloned(), actor: actor.clone(), registry, belief: None }
     }
 
     /// Checks that a message is from the node with this id.
@@ -213,7 +208,7 @@ impl Proof {
     /// # Errors
     /// [`Refusal::OtherCertificate`]
     pub(super) async fn check_member(&mut self, from: NodeId) -> Result<(), Refusal> {
-        if self.certificate.is_some() && self.actor.name_of(from).await.is_none() {
+        if self.certificate.is_some() && !self.actor.members().await.iter().any(|member| member.id == from) {
             return Err(self.refusal_of_unknown());
         }
         self.check(from).await

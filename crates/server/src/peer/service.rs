@@ -8,8 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_node::limits::Limits;
-use lograft_node::{ClientRequest, Envelope, Introduction, Refusal, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, Envelope, Event, Introduction, Refusal, RequestError, ResponseBody};
 use lograft_raft as raft;
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
@@ -17,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
@@ -26,7 +25,6 @@ use super::proof::{Listed, Proof, Registry, UNNAMED};
 use super::receiver::Receiver;
 use super::wire;
 use crate::peer::join::{Caller, Newcomer, Verdict, join_response, judge};
-use crate::tls::Certificate;
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{done, spawn};
@@ -83,20 +81,17 @@ impl RaftService {
         stopping: watch::Receiver<bool>,
     ) -> Self {
         let receiver = Receiver::new(actor.clone(), files, stopping.clone());
-        let dialer = Arc::default();
-        let said = Arc::default();
-        let probation_ends = Instant::now();
         Self {
             actor,
             handle,
             introduction,
             registry: None,
             status_source: None,
-            dialer,
-            probation_ends,
+            dialer: Arc::default(),
+            probation_ends: Instant::now(),
             election_timeout: Duration::from_secs(1),
             receiver,
-            said,
+            said: Arc::default(),
             stopping,
         }
     }
@@ -125,13 +120,9 @@ impl RaftService {
         Self { dialer: Arc::new(Mutex::new(Some(dialer))), probation_ends: Instant::now() + lasts, ..self }
     }
 
-    fn limits(&self) -> &Limits {
-        self.handle.limits()
-    }
-
-    /// What authenticates the calls of a connection with this certificate.
-    pub(super) fn proof(&self, certificate: Arc<Certificate>) -> Proof {
-        Proof::new(Some(certificate), &self.actor, self.registry.clone())
+    /// What authenticates a call with these extensions.
+    pub(super) fn proof(&self, call: &Extensions) -> Proof {
+        Proof::of(call, &self.actor, self.registry.clone())
     }
 
     /// Refuses and counts a caller whose certificate belongs to no member.
@@ -162,14 +153,6 @@ impl RaftService {
     async fn refuse_unproved(&self, from: NodeId, added_index: Option<LogIndex>, refusal: Refusal) -> Status {
         let removal = self.actor.removal_of(from, added_index).await.ok().flatten();
         self.refuse(from, &removal.unwrap_or(refusal)).await
-    }
-
-    /// The same for what only the members that this node knows may ask.
-    async fn prove_member(&self, mut proof: Proof, from: NodeId) -> Result<(), Status> {
-        match proof.check_member(from).await {
-            Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse(from, &refusal).await),
-        }
     }
 
     async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
@@ -208,7 +191,7 @@ impl RaftService {
             };
             if let Some(Err(why)) = newcomer.ask_caller(caller).await {
                 // An actor that has ended serves nobody.
-                let _ = service.actor.displaced(why.to_string()).await;
+                let _ = service.actor.report(Event::Displaced { why: why.to_string() }).await;
             }
             *service.dialer.lock().unwrap_or_else(PoisonError::into_inner) = Some(dialer);
         });
@@ -277,7 +260,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
-        let mut proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let mut proof = self.proof(request.extensions());
         let hello = request.into_inner();
         if hello.cluster_id != self.actor.identity().cluster.get() {
             self.check_displacement(&hello, &proof);
@@ -309,7 +292,7 @@ impl Raft for RaftService {
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         let asks = request.into_inner();
         if let Err(refusal) = proof.check_name(&asks.name).and(wire::check_protocol(asks.protocol)) {
             return Err(self.refuse(UNNAMED, &refusal).await);
@@ -371,7 +354,6 @@ impl Raft for RaftService {
             named.ok_or_else(|| Status::unavailable("the members have changed meanwhile: ask again"))?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::Joined.into(),
-            reason: String::new(),
             cluster_id: cluster.get(),
             node_id: member.id.get(),
             added_index: member.added_index.get(),
@@ -384,8 +366,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::MemberStatusRequest>,
     ) -> Result<Response<v1::MemberStatusResponse>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
-        let v1::MemberStatusRequest { cluster_id, from, to, run_id } = request.into_inner();
+        let v1::MemberStatusRequest { cluster_id, from, to, run_id } = *request.get_ref();
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
             // It asks whether it is reached at some URL, and learns by the refusal whether it is this process.
@@ -396,7 +377,9 @@ impl Raft for RaftService {
             }));
         }
         self.admit(Envelope { cluster, from, to, incarnation: 0 }).await?;
-        self.prove_member(proof, from).await?;
+        if let Err(refusal) = self.proof(request.extensions()).check_member(from).await {
+            return Err(self.refuse(from, &refusal).await);
+        }
         let Some(source) = &self.status_source else {
             return Err(Status::unimplemented("this node tells nobody its status"));
         };
@@ -410,8 +393,8 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
-        let most = self.limits().max_stream_requests;
+        let proof = self.proof(request.extensions());
+        let most = self.handle.limits().max_stream_requests;
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         Ok(Response::new(
             appends::open(self.actor.clone(), proof, activity, request.into_inner(), most).await?,
@@ -422,7 +405,7 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::PulseRequest>>,
     ) -> Result<Response<v1::PulseResponse>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         // A task of its own: this future is dropped when the connection breaks, and the actor must learn of that.
         done(tokio::spawn(pulses::receive(self.clone(), proof, activity, request.into_inner()))).await?;
@@ -433,7 +416,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::RequestVoteRequest>,
     ) -> Result<Response<v1::RequestVoteResponse>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         let (envelope, request) = wire::vote_from_wire(request.get_ref());
         self.prove(proof, envelope.from).await?;
         match self.actor.call(envelope, request).await.map_err(gone)? {
@@ -450,7 +433,7 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::TimeoutNowRequest>,
     ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         let (envelope, request) = wire::timeout_now_from_wire(request.get_ref());
         self.prove(proof, envelope.from).await?;
         match self.actor.call(envelope, request).await.map_err(gone)? {
@@ -469,10 +452,10 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let most = self.limits().max_stream_requests;
+        let most = self.handle.limits().max_stream_requests;
         let (answers, answered) = mpsc::channel::<ForwardResult>(most);
         let slots = Arc::new(Semaphore::new(most));
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         spawn(forwards::receive(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
@@ -497,7 +480,7 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        let proof = Proof::of(&request, &self.actor, self.registry.clone());
+        let proof = self.proof(request.extensions());
         Ok(Response::new(ReceiverStream::new(self.receiver.open(proof, request.into_inner()))))
     }
 }

@@ -10,59 +10,34 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use lograft_storage::{HostOs, LogReader};
 use tokio::sync::mpsc;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 
 use super::{Courier, Dialer, Link, OwnIntroduction};
 use lograft_actor::metrics::Metrics;
 use lograft_actor::snapshot_files::SnapshotFiles;
+use lograft_actor::tasks::raise;
 use lograft_actor::{PeerHandle, PeerOutlets};
 
 /// Starts the links of a node. See the [module](self).
 #[derive(Debug)]
 pub struct Supervisor {
-    outlets: mpsc::UnboundedReceiver<PeerOutlets>,
-    actor: PeerHandle,
-    dialer: Dialer,
-    files: SnapshotFiles,
-    reader: LogReader<HostOs>,
-    introduction: OwnIntroduction,
-    silence: Duration,
-    metrics: Arc<Metrics>,
-    tasks: JoinSet<()>,
+    /// The peers that the actor names.
+    pub(crate) outlets: mpsc::UnboundedReceiver<PeerOutlets>,
+    pub(crate) actor: PeerHandle,
+    pub(crate) dialer: Dialer,
+    pub(crate) files: SnapshotFiles,
+    /// Reads older entries.
+    pub(crate) reader: LogReader<HostOs>,
+    pub(crate) introduction: OwnIntroduction,
+    /// A peer that is silent for this long is considered dead.
+    pub(crate) silence: Duration,
+    /// They learn how long round trips take.
+    pub(crate) metrics: Arc<Metrics>,
+    /// The links and couriers that run.
+    pub(crate) tasks: JoinSet<()>,
 }
 
 impl Supervisor {
-    /// A supervisor for the peers that come out of `outlets`.
-    ///
-    /// `dialer` connects to them. Database files are read from `files`, and older entries with `reader`. Each link
-    /// introduces this node with `introduction`. A peer that is silent for `silence` is considered dead.
-    pub(crate) fn new(
-        outlets: mpsc::UnboundedReceiver<PeerOutlets>,
-        actor: PeerHandle,
-        dialer: Dialer,
-        files: SnapshotFiles,
-        reader: LogReader<HostOs>,
-        introduction: OwnIntroduction,
-        silence: Duration,
-    ) -> Self {
-        Self {
-            outlets,
-            actor,
-            dialer,
-            files,
-            reader,
-            introduction,
-            silence,
-            metrics: Arc::default(),
-            tasks: JoinSet::new(),
-        }
-    }
-
-    /// The same with `metrics` that learn how long round trips take.
-    pub(crate) fn measured(self, metrics: Arc<Metrics>) -> Self {
-        Self { metrics, ..self }
-    }
-
     /// Runs until the actor and all links have ended. If the task is aborted, the links are, too.
     ///
     /// # Panics
@@ -102,14 +77,6 @@ impl Supervisor {
             round_trips: self.metrics.round_trips(&name),
         };
         self.tasks.spawn(link.run().boxed());
-    }
-}
-
-fn raise(ended: Result<(), JoinError>) {
-    if let Err(error) = ended
-        && error.is_panic()
-    {
-        std::panic::resume_unwind(error.into_panic());
     }
 }
 

@@ -17,7 +17,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_node::{Envelope, Refusal, SnapshotInfo, Transfer};
+use lograft_node::{Envelope, Event, Refusal, SnapshotInfo, Transfer};
 use lograft_raft::{InstallSnapshotResponse, Response};
 use lograft_storage::HostOs;
 use lograft_storage::database::{DatabaseError, DatabaseFile, SnapshotId};
@@ -130,7 +130,7 @@ impl Courier {
     /// Carries out transfers until `transfers` is closed, the actor has ended or the task is aborted.
     pub async fn run(self) {
         let mut transfers = self.transfers.clone();
-        let mut failures = Failures::default();
+        let mut failures = 0;
         while transfers.changed().await.is_ok() {
             loop {
                 let Some(transfer) = *transfers.borrow_and_update() else { break };
@@ -145,7 +145,7 @@ impl Courier {
                         if changed.is_err() {
                             debug!(peer = %self.peer.name, "the transfer that runs is given up: the peer needs no link any more");
                             // An actor that has ended waits for no transfer.
-                            let _ = self.actor.transfer_failed(transfer.to, transfer.term).await;
+                            let _ = self.report_failure(transfer).await;
                             return;
                         }
                         debug!(peer = %self.peer.name, "another transfer takes the place of the one that runs");
@@ -155,17 +155,18 @@ impl Courier {
         }
     }
 
-    /// Carries out one transfer, and reports its end.
-    async fn carry(&self, transfer: Transfer, failures: &mut Failures) -> Result<(), ActorGone> {
-        match self.send(transfer, failures.count).await {
+    /// Carries out one transfer, and reports its end. `failures`: how many have failed in a row.
+    async fn carry(&self, transfer: Transfer, failures: &mut usize) -> Result<(), ActorGone> {
+        match self.send(transfer, *failures).await {
             Ok((envelope, response)) => {
-                *failures = Failures::default();
-                self.actor.response(envelope, Response::InstallSnapshot(response)).await
+                *failures = 0;
+                let response = Response::InstallSnapshot(response);
+                self.actor.report(Event::PeerResponse { envelope, response }).await
             }
             Err(TransferError::ActorGone(gone)) => Err(gone),
             Err(failed) => {
                 // The first failure is news; repeated ones are noise.
-                if failures.count == 0 {
+                if *failures == 0 {
                     warn!(peer = %self.peer.name, index = transfer.id.index.get(), %failed, "cannot send a database file to the peer; trying again");
                 } else {
                     debug!(peer = %self.peer.name, %failed, "cannot send a database file to the peer");
@@ -173,10 +174,16 @@ impl Courier {
                 if failed.is_about_the_file() {
                     self.check_file(transfer.id).await?;
                 }
-                sleep(failures.next_pause()).await;
-                self.actor.transfer_failed(transfer.to, transfer.term).await
+                let doublings = (*failures).min(16);
+                *failures += 1;
+                sleep((BACKOFF.0 * (1 << doublings)).min(BACKOFF.1)).await;
+                self.report_failure(transfer).await
             }
         }
+    }
+
+    async fn report_failure(&self, Transfer { to, term, .. }: Transfer) -> Result<(), ActorGone> {
+        self.actor.report(Event::TransferFailed { to, term }).await
     }
 
     /// Tells the node if the file that could not be transferred is damaged here. Otherwise the peer's disk or the network
@@ -184,7 +191,7 @@ impl Courier {
     async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
         let files = self.files.clone();
         match blocking(move || files.damage(id)).await {
-            Some(error) => self.actor.file_damaged(id, &error).await,
+            Some(error) => self.actor.report(Event::FileDamaged { id, reason: error.to_string() }).await,
             None => Ok(()),
         }
     }
@@ -198,8 +205,7 @@ impl Courier {
         let file = blocking(move || files.open_file(transfer.id)).await?;
         let info = SnapshotInfo::from(&file);
         let url = link::url(&self.urls.borrow(), attempt);
-        let mut client =
-            RaftClient::new(self.dialer.connect(&self.peer.name, &url, |endpoint| endpoint).await?);
+        let mut client = RaftClient::new(self.dialer.connect(&self.peer.name, &url).await?);
         let envelope = self.actor.envelope_to(self.peer.id);
         let announcement = wire::install_to_wire(envelope, transfer.term, &info);
 
@@ -318,20 +324,6 @@ async fn push(
             return std::future::pending().await;
         }
         sleep(pace.pause_after(bytes)).await;
-    }
-}
-
-/// Failures in a row.
-#[derive(Debug, Default)]
-struct Failures {
-    count: usize,
-}
-
-impl Failures {
-    fn next_pause(&mut self) -> Duration {
-        let doublings = u32::try_from(self.count).unwrap_or(u32::MAX).min(16);
-        self.count += 1;
-        (BACKOFF.0 * 2_u32.pow(doublings)).min(BACKOFF.1)
     }
 }
 

@@ -201,11 +201,7 @@ impl Shortage {
     /// Called when the resource is available. Returns whether that ends a shortage.
     fn is_over(&self) -> bool {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let over = last.is_some_and(|last| last.elapsed() >= CALM);
-        if over {
-            *last = None;
-        }
-        over
+        last.take_if(|last| last.elapsed() >= CALM).is_some()
     }
 }
 

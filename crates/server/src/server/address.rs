@@ -279,7 +279,7 @@ impl OwnAddress {
 
     /// Whether this member is at this URL, which refuses a message that says it is from itself.
     async fn who_is_at(&self, dialer: &Dialer, own: Header, url: &str) -> Option<Occupant> {
-        let channel = dialer.connect(&self.name, url, |endpoint| endpoint).await.ok()?;
+        let channel = dialer.connect(&self.name, url).await.ok()?;
         let asked = async {
             let node = own.node.get();
             let request = v1::MemberStatusRequest {

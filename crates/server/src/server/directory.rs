@@ -67,27 +67,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 warn!("{ignored}");
             }
         }
-        None => {
-            let new = Meta {
-                format_version: FORMAT_VERSION,
-                cluster_id: ClusterId::new(0),
-                node_id: NodeId::new(0),
-                name: config.name.clone(),
-                incarnation: new_incarnation(),
-                standing: Standing::Joining,
-                added_index: LogIndex::ZERO,
-                members: Vec::new(),
-                founders: Vec::new(),
-                has_log: false,
-                founded_alone_s: None,
-                replaces: None,
-                peer_url: None,
-                reached_at: None,
-                restored_from: None,
-                cluster_token: None,
-            };
-            directory.initialize(new)?;
-        }
+        None => directory.initialize(new_meta(config))?,
     }
     Ok(directory)
 }
@@ -305,9 +285,26 @@ pub fn in_memory_warning(dir: &Path) -> Option<String> {
     })
 }
 
-/// A random number that identifies a new data directory; never 0.
-pub(crate) fn new_incarnation() -> u64 {
-    rand::random_range(1..=u64::MAX)
+/// The `meta` of a new directory, which is of no cluster yet. Its incarnation is random, and never 0.
+pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
+    Meta {
+        format_version: FORMAT_VERSION,
+        cluster_id: ClusterId::new(0),
+        node_id: NodeId::new(0),
+        name: config.name.clone(),
+        incarnation: rand::random_range(1..=u64::MAX),
+        standing: Standing::Joining,
+        added_index: LogIndex::ZERO,
+        members: Vec::new(),
+        founders: Vec::new(),
+        has_log: false,
+        founded_alone_s: None,
+        replaces: None,
+        peer_url: None,
+        reached_at: None,
+        restored_from: None,
+        cluster_token: None,
+    }
 }
 
 /// Adds to an error of the log what to do if the damage cannot be repaired.

@@ -31,7 +31,7 @@ use tracing::{info, warn};
 
 use address::OwnAddress;
 use directory::{OpenDirectory, become_member, open};
-use ports::{Listeners, Ports, PortsTls};
+use ports::{Listeners, Ports, PortsTls, addresses};
 use routes::peer_router;
 
 use crate::peer::{Dialer, Gate, Listed, Neighbours, OwnIntroduction, RaftService, Supervisor};
@@ -39,7 +39,7 @@ use crate::port::Audience;
 use crate::port::Routes;
 use environment::{Exposure, ServerEnvironment};
 use lograft_actor::metrics::{Metrics, Stage};
-use lograft_actor::tasks::blocking;
+use lograft_actor::tasks::{blocking, raise};
 use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
@@ -48,7 +48,7 @@ use lograft_os::clock::today;
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
 
-pub(crate) use directory::{check_backup, check_standing, new_incarnation};
+pub(crate) use directory::{check_backup, check_standing, new_meta};
 pub use directory::{found_directory, in_memory_warning, open_directory};
 pub use error::StartError;
 
@@ -64,7 +64,6 @@ const MAX_CLIENT_THREADS: usize = 4;
 pub struct Server {
     handle: NodeHandle,
     client_addresses: Vec<SocketAddr>,
-    peer_addresses: Vec<SocketAddr>,
     actor: tokio::task::JoinHandle<ActorEnd>,
     stop_actor: Option<oneshot::Sender<()>>,
     stop_ports: watch::Sender<bool>,
@@ -112,7 +111,7 @@ impl Server {
         let (log, log_reports) = spawn_log(log, Arc::clone(&metrics));
         let client_runtime = client_runtime(config.client_threads);
         let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
-        let (client_addresses, peer_addresses) = (listeners.client_addresses(), listeners.peer_addresses());
+        let (client_addresses, peer_addresses) = (addresses(&listeners.clients), addresses(&listeners.peers));
 
         let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
         let introduction = OwnIntroduction::new(introduction(&node, &own_address), address::reached_at(meta));
@@ -148,9 +147,18 @@ impl Server {
             member_ports(&config, meta, &service, &neighbours, raft, audit).serve(listeners, &tls, &stopping);
 
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
-        let supervisor =
-            Supervisor::new(outlets, peer_handle, dialer.clone(), files, reader, introduction, silence);
-        background.spawn(supervisor.measured(metrics).run().boxed());
+        let supervisor = Supervisor {
+            outlets,
+            actor: peer_handle,
+            dialer: dialer.clone(),
+            files,
+            reader,
+            introduction,
+            silence,
+            metrics,
+            tasks: JoinSet::new(),
+        };
+        background.spawn(supervisor.run().boxed());
         if config.disable_rights {
             background.spawn(rights::disable(service).map(drop).boxed());
         }
@@ -163,7 +171,6 @@ impl Server {
         Ok(Self {
             handle,
             client_addresses,
-            peer_addresses,
             actor,
             stop_actor: Some(stop_actor),
             stop_ports,
@@ -186,11 +193,6 @@ impl Server {
     /// The addresses for clients.
     pub fn client_addresses(&self) -> &[SocketAddr] {
         &self.client_addresses
-    }
-
-    /// The addresses for peers.
-    pub fn peer_addresses(&self) -> &[SocketAddr] {
-        &self.peer_addresses
     }
 
     /// Runs until `stop` completes, then answers what it can, flushes and ends. Ends earlier if the node must
@@ -397,7 +399,7 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         incarnation: meta.incarnation,
         added_index: meta.added_index,
         name: meta.name.clone(),
-        client_urls: client_urls(config),
+        client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
         is_restored: meta.restored_from.is_some(),
         started_us: today().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
         listed_peers: address::listed_peers(config, meta),
@@ -433,10 +435,6 @@ fn introduction(node: &NodeConfig, own_address: &OwnAddress) -> Introduction {
     }
 }
 
-fn client_urls(config: &ServerConfig) -> Vec<String> {
-    config.advertise_client_urls.iter().map(HttpUrl::to_string).collect()
-}
-
 fn joined(addresses: &[SocketAddr]) -> String {
     let each: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     each.join(",")
@@ -445,11 +443,7 @@ fn joined(addresses: &[SocketAddr]) -> String {
 /// Waits for a task to panic, and panics with it.
 async fn raise_panics(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
-        if let Err(error) = ended
-            && error.is_panic()
-        {
-            std::panic::resume_unwind(error.into_panic());
-        }
+        raise(ended);
     }
     std::future::pending().await
 }

@@ -20,12 +20,8 @@ use crate::tls::{self, Tls, Verifier};
 use lograft_config::{HttpUrl, PortTls, ServerConfig};
 use lograft_net::Listener;
 
-/// How long client connections may take to receive their last responses.
-const CLIENT_GRACE: Grace = Grace(Duration::from_secs(1));
-
-/// How long peers may take to receive the last responses to requests that they forwarded. Their streams end after those
-/// responses.
-const PEER_GRACE: Grace = Grace(Duration::from_secs(1));
+/// How long clients may take to receive their last responses, and peers those to the requests that they forwarded.
+const GRACE: Grace = Grace(Duration::from_secs(1));
 
 /// The TLS of each port; `None`: it has no files for that.
 pub(super) struct PortsTls {
@@ -71,8 +67,8 @@ fn verifier(config: &ServerConfig, audience: Audience) -> Verifier {
 
 /// The sockets of each port. Nothing accepts their connections yet.
 pub(super) struct Listeners {
-    clients: Vec<Bound>,
-    peers: Vec<Bound>,
+    pub(super) clients: Vec<Bound>,
+    pub(super) peers: Vec<Bound>,
     observers: Vec<Bound>,
     /// Where clients and observers are served.
     client_runtime: Handle,
@@ -94,14 +90,6 @@ impl Listeners {
         let observers = there(&config.listen_metrics_urls, "observers", "--listen-metrics-urls").await?;
         Ok(Self { clients, peers, observers, client_runtime })
     }
-
-    pub(super) fn client_addresses(&self) -> Vec<SocketAddr> {
-        addresses(&self.clients)
-    }
-
-    pub(super) fn peer_addresses(&self) -> Vec<SocketAddr> {
-        addresses(&self.peers)
-    }
 }
 
 /// What each port serves, within the limits of the settings.
@@ -114,13 +102,13 @@ pub(super) struct Ports {
 impl Ports {
     pub(super) fn new(config: &ServerConfig, observers: Routes, clients: Routes, peers: Routes) -> Self {
         let (limits, hosts) = (connection_limits(config), Hosts::of(config));
-        let port = |audience, routes, connections, grace| {
-            Port::new(audience, routes, connections, grace).named(hosts.clone())
+        let port = |audience, routes, connections| {
+            Port::new(audience, routes, connections, GRACE).named(hosts.clone())
         };
         Self {
-            clients: port(Audience::Clients, clients, limits.clients, CLIENT_GRACE),
-            peers: port(Audience::Peers, peers, limits.peers, PEER_GRACE),
-            observers: port(Audience::Observers, observers, limits.clients, CLIENT_GRACE),
+            clients: port(Audience::Clients, clients, limits.clients),
+            peers: port(Audience::Peers, peers, limits.peers),
+            observers: port(Audience::Observers, observers, limits.clients),
         }
     }
 
@@ -177,6 +165,6 @@ async fn bind(urls: Vec<HttpUrl>, what: &'static str, flag: &'static str) -> Res
     Ok(bound)
 }
 
-fn addresses(bound: &[Bound]) -> Vec<SocketAddr> {
+pub(super) fn addresses(bound: &[Bound]) -> Vec<SocketAddr> {
     bound.iter().filter_map(|(listener, _)| listener.local_addr().ok()).collect()
 }

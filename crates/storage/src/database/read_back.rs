@@ -12,6 +12,7 @@ use lograft_os::{Os, ReadFile};
 use super::error::DatabaseError;
 use super::file::{DatabaseBlock, DatabaseFile};
 use super::format::SnapshotId;
+use super::writer::Progress;
 
 /// Judges the lines of the state as they are read back: gets each block of the file in order, and `None` after the last.
 pub type CheckLines<O> =
@@ -35,15 +36,6 @@ enum ReadBackStage<O: Os> {
     Ended,
 }
 
-/// How far it got.
-#[derive(Debug)]
-pub(super) enum ReadBackProgress<O: Os> {
-    /// There is more to read; this many bytes were read.
-    More(u64),
-    /// The disk holds this file, and it is what it must be.
-    Whole(DatabaseFile<O>),
-}
-
 impl<O: Os> fmt::Debug for ReadBack<O> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { path, stage, .. } = self;
@@ -62,11 +54,11 @@ impl<O: Os> ReadBack<O> {
         Self { os, path, id, size_bytes, check, stage: ReadBackStage::Open }
     }
 
-    /// Does the next step.
+    /// Does the next step. It is done once the disk is known to hold what it must.
     ///
     /// # Errors
     /// If the disk fails, or does not hold what it must.
-    pub(super) fn step(&mut self) -> Result<ReadBackProgress<O>, DatabaseError> {
+    pub(super) fn step(&mut self) -> Result<Progress<O>, DatabaseError> {
         match std::mem::replace(&mut self.stage, ReadBackStage::Ended) {
             ReadBackStage::Open => {
                 let io = |action| DatabaseError::io(action, &self.path);
@@ -77,18 +69,18 @@ impl<O: Os> ReadBack<O> {
                     return Err(file.damaged("it is another file than it must be"));
                 }
                 self.stage = ReadBackStage::Block { file, next: 0 };
-                Ok(ReadBackProgress::More(0))
+                Ok(Progress::More { bytes: 0 })
             }
             ReadBackStage::Block { file, next } if next == file.blocks() => {
                 (self.check)(&file, None)?;
-                Ok(ReadBackProgress::Whole(file))
+                Ok(Progress::Done(file))
             }
             ReadBackStage::Block { file, next } => {
                 let block = file.read_block(next)?;
                 let bytes = block.lines.len() as u64;
                 (self.check)(&file, Some(block))?;
                 self.stage = ReadBackStage::Block { file, next: next + 1 };
-                Ok(ReadBackProgress::More(bytes))
+                Ok(Progress::More { bytes })
             }
             ReadBackStage::Ended => unreachable!("nothing is read back after the end or a failure"),
         }

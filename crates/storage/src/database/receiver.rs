@@ -8,7 +8,7 @@ use super::error::{DatabaseError, ReceiveError};
 use super::file::DatabaseFile;
 use super::files::{database_path, discard, incoming_path};
 use super::format::SnapshotId;
-use super::read_back::{CheckLines, ReadBack, ReadBackProgress};
+use super::read_back::{CheckLines, ReadBack};
 use super::writer::{Progress, SYNC_BYTES};
 
 /// Receives one database file. If it is dropped before the file is installed, a temporary file stays until
@@ -140,11 +140,11 @@ impl<O: Os> DatabaseReceiver<O> {
                 Ok(Progress::More { bytes: 0 })
             }
             ReceiverStage::ReadBack(mut read_back) => match read_back.step()? {
-                ReadBackProgress::More(bytes) => {
+                Progress::More { bytes } => {
                     self.stage = ReceiverStage::ReadBack(read_back);
                     Ok(Progress::More { bytes })
                 }
-                ReadBackProgress::Whole(file) => Ok(Progress::Done(file)),
+                Progress::Done(file) => Ok(Progress::Done(file)),
             },
             ReceiverStage::Ended => panic!("a receiver that is done or has failed is not driven on"),
         }

@@ -13,7 +13,7 @@ use super::error::DatabaseError;
 use super::file::DatabaseFile;
 use super::files::{database_path, temporary_path};
 use super::format::{DatabaseHeader, SnapshotId};
-use super::read_back::{CheckLines, ReadBack, ReadBackProgress};
+use super::read_back::{CheckLines, ReadBack};
 
 /// How many bytes are written between two syncs. The log shares the disk, and its flushes wait for everything that
 /// the disk was given before them.
@@ -143,11 +143,11 @@ impl<O: Os> DatabaseWriter<O> {
                 more(0)
             }
             WriterStage::ReadBack(mut read_back) => match read_back.step()? {
-                ReadBackProgress::More(bytes) => {
+                Progress::More { bytes } => {
                     self.stage = WriterStage::ReadBack(read_back);
                     more(bytes)
                 }
-                ReadBackProgress::Whole(file) => {
+                Progress::Done(file) => {
                     self.stage = WriterStage::Rename(file);
                     more(0)
                 }

@@ -3,7 +3,7 @@
 use lograft_mem_os::MemOs;
 use lograft_node::{
     ClientRequest, ClientResponse, ClientToken, Envelope, Event, InstallRequest, PeerRequest, RequestError,
-    ResponseBody, SnapshotFailure, SnapshotInfo, SnapshotOrder, Transfer,
+    ResponseBody, SnapshotInfo, SnapshotOrder, Transfer,
 };
 use lograft_raft::{ReplyTo, Response};
 use lograft_storage::database::{DatabaseFile, SnapshotId};
@@ -101,7 +101,7 @@ impl World<'_> {
             Err(error) => {
                 self.note(|| format!("n{} cannot write a database file: {error}", at + 1));
                 ensure!(self.disk_may_fail(at), "n{}: a disk that works fails: {error}", at + 1);
-                let failure = SnapshotFailure { reason: error.to_string() };
+                let failure = error.to_string();
                 self.post(at, Event::SnapshotWritten(Err(failure)));
             }
         }

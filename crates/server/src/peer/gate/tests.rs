@@ -139,7 +139,7 @@ impl PeerPort {
             Endpoint::from_shared(format!("http://{}", self.address)).unwrap().connect().await.ok()
         } else {
             let dialer = Dialer::new(Some(tls(self.dir.path(), identity)), None);
-            dialer.connect("n1", &format!("https://{}", self.address), |endpoint| endpoint).await.ok()
+            dialer.connect("n1", &format!("https://{}", self.address)).await.ok()
         };
         let mut channel = channel.ok_or_else(|| Status::unavailable("no connection"))?;
         let request =

@@ -74,9 +74,7 @@ impl Bench {
         ]);
         let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
         let (actor, handle, peers, outlets) = Actor::new(config, disk, log_reports, Arc::default());
-        let introduction = testing::own_introduction();
-        let supervisor =
-            Supervisor::new(outlets, peers.clone(), Dialer::default(), files, reader, introduction, PATIENCE);
+        let supervisor = supervisor(outlets, peers.clone(), files, reader);
         let supervisor = tokio::spawn(supervisor.run());
         let actor = tokio::spawn(actor.run(std::future::pending()));
         Self { handle, peers, n2, actor, supervisor, _data: data }
@@ -177,6 +175,25 @@ async fn a_node_that_says_again_where_it_is_keeps_its_link() {
     assert_eq!(n4.handshakes.len(), 2, "one for each connection");
 }
 
+fn supervisor(
+    outlets: mpsc::UnboundedReceiver<PeerOutlets>,
+    actor: PeerHandle,
+    files: SnapshotFiles,
+    reader: LogReader<HostOs>,
+) -> Supervisor {
+    Supervisor {
+        outlets,
+        actor,
+        dialer: Dialer::default(),
+        files,
+        reader,
+        introduction: testing::own_introduction(),
+        silence: PATIENCE,
+        metrics: Arc::default(),
+        tasks: JoinSet::new(),
+    }
+}
+
 /// A supervisor without links. Dropping the sender ends it.
 fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir) {
     let data = tempfile::tempdir().unwrap();
@@ -184,16 +201,7 @@ fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir)
     let (begun, outlets) = mpsc::unbounded_channel();
     let (peers, _lane) = PeerHandle::new(IDENTITY, INCARNATION);
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let supervisor = Supervisor::new(
-        outlets,
-        peers,
-        Dialer::default(),
-        files,
-        log.reader(),
-        testing::own_introduction(),
-        PATIENCE,
-    );
-    (supervisor, begun, data)
+    (supervisor(outlets, peers, files, log.reader()), begun, data)
 }
 
 #[tokio::test]
