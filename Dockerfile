@@ -12,11 +12,11 @@ FROM rust:1.95-slim-bookworm AS manifests
 WORKDIR /all
 COPY . .
 RUN mkdir /build && cp Cargo.toml Cargo.lock /build \
-    && for manifest in Cargo.toml crates/*/Cargo.toml proof/*/Cargo.toml tests/support/*/Cargo.toml; do \
+    && for manifest in Cargo.toml crates/*/Cargo.toml testing/*/Cargo.toml tests/support/*/Cargo.toml; do \
            crate="/build/$(dirname "$manifest")" \
            && mkdir -p "$crate/src" && cp "$manifest" "$crate" && touch "$crate/src/lib.rs" || exit 1; \
        done \
-    && cd /build && echo 'fn main() {}' | tee crates/proto/build.rs src/main.rs > proof/sim/src/main.rs
+    && cd /build && echo 'fn main() {}' | tee crates/proto/build.rs src/main.rs > testing/sim/src/main.rs
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /build
@@ -34,7 +34,7 @@ RUN target="$(rustc -vV | sed -n 's/^host: //p')" \
            cargo clean --profile dist --package "$crate" --target "$target" \
            && cargo clean --profile dist --package "$crate"; \
        done \
-    && rm -r src crates proof
+    && rm -r src crates testing
 
 COPY . .
 RUN target="$(rustc -vV | sed -n 's/^host: //p')" \

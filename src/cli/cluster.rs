@@ -221,7 +221,7 @@ fn ready_text(plan: &Plan) -> String {
     )
 }
 
-/// For `proof/fuzz`: checks what must hold for all accepted arguments.
+/// For `testing/fuzz`: checks what must hold for all accepted arguments.
 ///
 /// # Panics
 /// If a plan is made that cannot be carried out.

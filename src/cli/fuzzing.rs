@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any bytes as a command line.
+//! For `testing/fuzz`: any bytes as a command line.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

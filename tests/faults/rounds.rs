@@ -91,7 +91,7 @@ async fn no_fault_loses_an_acknowledged_write_or_shows_the_past() {
     assert!(tally.heard.0 > tally.acknowledged, "hardly anybody has watched");
     assert!(tally.locked >= tally.rounds, "hardly anybody has got the lock");
     println!(
-        "proof: real faults: {} rounds, {} operations ({} acknowledged writes, {} unknown), {} histories, {} database \
+        "summary: real faults: {} rounds, {} operations ({} acknowledged writes, {} unknown), {} histories, {} database \
          files written, {} installed, {} changes told to those who watch ({} differences), {} times a lock was taken and \
          never by two at once, 0 lost, 0 not linearizable",
         tally.rounds,

@@ -12,7 +12,7 @@ fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_los
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let (said, errors) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{said}\n{errors}");
-    let proof = said.lines().find(|line| line.starts_with("proof: ")).expect("it says what it did");
-    assert!(proof.contains(" 0 lost, ") && proof.ends_with(" 0 otherwise"), "{proof}");
+    let summary = said.lines().find(|line| line.starts_with("summary: ")).expect("it says what it did");
+    assert!(summary.contains(" 0 lost, ") && summary.ends_with(" 0 otherwise"), "{summary}");
     println!("{said}");
 }

@@ -146,7 +146,7 @@ async fn pitfall_57_a_holder_that_was_stopped_for_too_long_writes_nothing_more()
         changes += holder.await.expect("no late write");
     }
     println!(
-        "proof: stopped holders: {} were stopped for longer than their lock, {changes} writes, 0 late ones in {:.0} s",
+        "summary: stopped holders: {} were stopped for longer than their lock, {changes} writes, 0 late ones in {:.0} s",
         stopped.div_ceil(LOCKS) * LOCKS,
         begun.elapsed().as_secs_f64()
     );

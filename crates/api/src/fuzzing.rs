@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any message from a client.
+//! For `testing/fuzz`: any message from a client.
 
 use lograft_actor::testing::{Script, node};
 use lograft_kv::{AccessChange, Command};

@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any bytes as the configuration of a node.
+//! For `testing/fuzz`: any bytes as the configuration of a node.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: applies arbitrary bytes to the map as the entries of a log, and reads them as its lines.
+//! For `testing/fuzz`: applies arbitrary bytes to the map as the entries of a log, and reads them as its lines.
 
 use std::collections::BTreeMap;
 

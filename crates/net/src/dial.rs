@@ -4,7 +4,7 @@
 //! While no address responds, the name is resolved again and new attempts join the pending ones: the kernel retransmits a
 //! SYN with exponential backoff, so it would notice the end of a partition seconds late.
 //!
-//! The tests are in `proof/dst/tests/dial.rs`, because they need a simulated clock.
+//! The tests are in `testing/dst/tests/dial.rs`, because they need a simulated clock.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any bytes as a record, as segments, as the history of a data directory, as its meta
+//! For `testing/fuzz`: any bytes as a record, as segments, as the history of a data directory, as its meta
 //! file, as a database file.
 //!
 //! Random bytes never have a valid checksum. So the targets correct the checksum where nothing else would

@@ -31,7 +31,7 @@ async fn disks_that_fail_lose_no_acknowledged_write() {
     tally.add(&full::fill(full_disks, seed).await);
     tally.add(&frozen::freeze(freezes, seed).await);
     println!(
-        "proof: power cuts: {} cuts ({} ext4, {} xfs), {full_disks} full disks, {freezes} freezes, {} operations \
+        "summary: power cuts: {} cuts ({} ext4, {} xfs), {full_disks} full disks, {freezes} freezes, {} operations \
          ({} acknowledged writes, {} unknown), {} histories, {} database files written, {} installed, 0 lost",
         cuts.all(),
         cuts.ext4,

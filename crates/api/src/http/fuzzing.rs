@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any bytes as requests on the client port.
+//! For `testing/fuzz`: any bytes as requests on the client port.
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};

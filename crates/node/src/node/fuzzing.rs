@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: plays any bytes as the history of a node whose peers may be dishonest.
+//! For `testing/fuzz`: plays any bytes as the history of a node whose peers may be dishonest.
 //!
 //! Every message from a peer is checked where it enters; after that check, none may make the node panic. A message that
 //! contradicts Raft makes it halt. Whatever peers say, the node keeps its own promises: what it acknowledges is

@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any message from a peer.
+//! For `testing/fuzz`: any message from a peer.
 
 use lograft_kv::Command;
 use lograft_node::{

@@ -1,4 +1,4 @@
-//! For `proof/fuzz`: any bytes as a database file.
+//! For `testing/fuzz`: any bytes as a database file.
 //!
 //! Random bytes never have a valid checksum. So the target puts refused bytes into a frame with the right checksums,
 //! and chooses the damage itself.

@@ -1,4 +1,4 @@
-//! Power cuts and failing flushes, each made by hand. `proof/sim/tests/crash_images.rs` tries them all.
+//! Power cuts and failing flushes, each made by hand. `testing/sim/tests/crash_images.rs` tries them all.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Torn records, garbage, files that are gone. `proof/sim/tests/crash_images.rs` flips every bit.
+//! Torn records, garbage, files that are gone. `testing/sim/tests/crash_images.rs` flips every bit.
 
 use super::*;
 

@@ -34,7 +34,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     let flips = match outcome {
         Ok(flips) => flips,
         Err(failure) => {
-            let text = format!("{failure}\nproof: bit flips: failed at one\n");
+            let text = format!("{failure}\nsummary: bit flips: failed at one\n");
             return say(&text, Outcome::Failed);
         }
     };
@@ -48,7 +48,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     row(&mut text, "harmless (filling, unused space)", harmless);
     row(&mut text, "cut, as nothing proves the tail", cut);
     text += &format!(
-        "proof: bit flips: {bits} bits, {detected} detected, {harmless} harmless, {cut} cut, 0 lost\n"
+        "summary: bit flips: {bits} bits, {detected} detected, {harmless} harmless, {cut} cut, 0 lost\n"
     );
     say(&text, Outcome::Passed)
 }

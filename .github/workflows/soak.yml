@@ -1,6 +1,6 @@
 # Runs the whole proof every night: what takes too long to judge each change. The runner needs what ci.yml needs, and
 # /dev/loop* on a kernel with ext4 and XFS: the power cuts shut down file systems on loop devices.
-name: proof
+name: soak
 
 on:
   schedule:
@@ -11,7 +11,7 @@ permissions:
   contents: read
 
 jobs:
-  proof:
+  soak:
     runs-on: ubuntu-latest
     timeout-minutes: 360
     container:
@@ -25,9 +25,9 @@ jobs:
       # The runner owns the checkout, the container's root reads it.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: scripts/install-tools
-      - run: scripts/proof --minutes 90
+      - run: scripts/soak --minutes 90
       - uses: actions/upload-artifact@v4
         if: always()
         with:
-          name: proof
-          path: target/proof
+          name: soak
+          path: target/soak

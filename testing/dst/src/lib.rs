@@ -1,7 +1,7 @@
 //! Deterministic simulation testing of the whole program: real servers with their ports, links, log threads and database
 //! files, and real clients, in one process and on one thread. A seed determines everything.
 //!
-//! `proof/sim` simulates the core of a node, a million events a second. This crate runs what people get, and finds what
+//! `testing/sim` simulates the core of a node, a million events a second. This crate runs what people get, and finds what
 //! goes wrong between the parts: in founding and joining, links, the client library's retries, restored backups.
 //!
 //! Where to read on:

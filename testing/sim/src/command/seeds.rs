@@ -118,7 +118,7 @@ fn summary(totals: &Totals, failed: u64) -> String {
     let Totals { seeds, events, recoveries, answers, .. } = totals;
     let marks = Mark::ALL.len() - totals.unreached().len();
     format!(
-        "proof: simulation: {seeds} seeds, {events} events, {recoveries} recoveries, {answers} answers, \
+        "summary: simulation: {seeds} seeds, {events} events, {recoveries} recoveries, {answers} answers, \
          {marks} of {} marks, {failed} failed\n",
         Mark::ALL.len(),
     )

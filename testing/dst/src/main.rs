@@ -110,7 +110,7 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         let own: Vec<_> =
             runs.iter().filter(|(scenario, _)| scenario.workload == workload).map(|(_, run)| run).collect();
         if !own.is_empty() {
-            say(&format!("proof: whole clusters, {}: {}", workload.name(), totals(&own)));
+            say(&format!("summary: whole clusters, {}: {}", workload.name(), totals(&own)));
         }
     }
     let mut struck = BTreeMap::<Fault, u64>::new();

@@ -70,7 +70,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
 fn summary(counts: &Counts, lost: u64) -> String {
     let Counts { recoveries, crash_points, second_crashes, .. } = counts;
     format!(
-        "proof: crash images: {recoveries} recoveries, {crash_points} crash points, {second_crashes} second crashes, \
+        "summary: crash images: {recoveries} recoveries, {crash_points} crash points, {second_crashes} second crashes, \
          {lost} lost\n"
     )
 }
