@@ -33,7 +33,7 @@ type Fields = &'static [(&'static str, &'static [&'static str])];
 const OMITTED_IF_DEFAULT: Fields = &[
     ("KeyValue", &["lease"]),
     ("DeleteRangeResponse", &["prev_kvs", "more"]),
-    ("WatchResponse", &["net", "restart"]),
+    ("WatchResponse", &["coalesced", "restart"]),
     ("TimeToLiveResponse", &["more"]),
     ("LeaseInfo", &["owner", "name", "granted_s"]),
     ("StatusResponse", &["leader_id", "others", "write_blockers"]),
@@ -76,7 +76,7 @@ const REFUSED: Fields = &[
 const NULLABLE: Fields = &[
     ("SetRequest", &["value"]),
     ("Compare", &["value", "version", "create_revision", "mod_revision", "lease"]),
-    ("KeyRight", &["prefix"]),
+    ("KeyPermission", &["prefix"]),
     ("Role", &["quota", "used"]),
 ];
 
@@ -243,8 +243,11 @@ fn read_field(field: &FieldDescriptor) -> String {
         format!("let {pattern} = object.next_value()?;")
     };
     let value = match field.kind() {
-        Kind::Enum(of) => {
-            format!("named::<_, O::Error>(value, {}::from_str_name)?.into()", rust_path(of.full_name()))
+        Kind::Enum(descriptor) => {
+            format!(
+                "named::<_, O::Error>(value, {}::from_str_name)?.into()",
+                rust_path(descriptor.full_name())
+            )
         }
         _ => "value".to_owned(),
     };

@@ -88,17 +88,15 @@ struct Turn {
 /// What a node has used since its start.
 #[derive(Clone, Copy)]
 struct Usage {
-    processor_us: f64,
+    cpu_us: f64,
     written_bytes: f64,
 }
 
 impl Usage {
-    fn of(cluster: &Cluster) -> Vec<Self> {
-        let of = |node| Self {
-            processor_us: cpu_ticks(node) as f64 * 10_000.0,
-            written_bytes: written_bytes(node),
-        };
-        cluster.nodes.iter().map(of).collect()
+    fn sample(cluster: &Cluster) -> Vec<Self> {
+        let usage =
+            |node| Self { cpu_us: cpu_ticks(node) as f64 * 10_000.0, written_bytes: written_bytes(node) };
+        cluster.nodes.iter().map(usage).collect()
     }
 }
 
@@ -111,15 +109,15 @@ struct Costs {
 
 impl Costs {
     /// Of these turns of a cluster, which had used `before` until the first one.
-    fn of(cluster: &Cluster, before: &[Usage], turns: &[Turn]) -> Self {
+    fn measure(cluster: &Cluster, before: &[Usage], turns: &[Turn]) -> Self {
         let leader = turns[0].leader;
         assert!(turns.iter().all(|turn| turn.leader == leader), "the leader has changed: run it again");
         let operations = turns.iter().map(|turn| turn.operations).sum::<u64>() as f64;
-        let after = Usage::of(cluster);
-        let processor_us = |node: usize| (after[node].processor_us - before[node].processor_us) / operations;
-        let followers_us: f64 = (0..after.len()).filter(|node| *node != leader).map(processor_us).sum();
+        let after = Usage::sample(cluster);
+        let cpu_us = |node: usize| (after[node].cpu_us - before[node].cpu_us) / operations;
+        let followers_us: f64 = (0..after.len()).filter(|node| *node != leader).map(cpu_us).sum();
         Self {
-            leader_us: processor_us(leader),
+            leader_us: cpu_us(leader),
             follower_us: followers_us / (after.len() - 1) as f64,
             written_bytes: (after[leader].written_bytes - before[leader].written_bytes) / operations,
         }
@@ -180,8 +178,9 @@ fn spread(values: impl Iterator<Item = f64>) -> [f64; 3] {
 
 /// Each pair has this build first.
 fn print_row(name: &str, clients: usize, turns: &[Vec<Turn>; 2], costs: &[Costs; 2]) {
-    let medians = |of: fn(&Turn) -> f64| turns.each_ref().map(|turns| spread(turns.iter().map(of))[1]);
-    let cost = |of: fn(&Costs) -> f64| costs.each_ref().map(of);
+    let medians =
+        |metric: fn(&Turn) -> f64| turns.each_ref().map(|turns| spread(turns.iter().map(metric))[1]);
+    let cost = |metric: fn(&Costs) -> f64| costs.each_ref().map(metric);
     let both = |[this, other]: [f64; 2], digits| format!("{this:.digits$} / {other:.digits$}");
     let ratios = turns[0].iter().zip(&turns[1]).map(|(this, other)| this.per_second / other.per_second);
     let [lowest, ratio, highest] = spread(ratios);
@@ -218,12 +217,12 @@ async fn compare<This: Node, Other: Node>(arguments: &Arguments) {
     println!("|---|---|---|---|---|---|---|---|");
     for kind in KINDS.into_iter().filter(|kind| arguments.kinds.iter().any(|name| name == kind.name)) {
         for &clients in &arguments.clients {
-            let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::of));
+            let (mut turns, before) = ([Vec::new(), Vec::new()], clusters.each_ref().map(Usage::sample));
             for _ in 0..arguments.rounds {
                 turns[0].push(turn::<This>(&clusters[0], kind, clients, arguments.seconds).await);
                 turns[1].push(turn::<Other>(&clusters[1], kind, clients, arguments.seconds).await);
             }
-            let costs = [0, 1].map(|side| Costs::of(&clusters[side], &before[side], &turns[side]));
+            let costs = [0, 1].map(|side| Costs::measure(&clusters[side], &before[side], &turns[side]));
             print_row(kind.name, clients, &turns, &costs);
         }
     }

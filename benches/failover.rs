@@ -37,7 +37,7 @@ struct Arguments {
     bench: bool,
 }
 
-const CLIENTS_OF_A_FOLLOWER: usize = 8;
+const CLIENTS_PER_FOLLOWER: usize = 8;
 
 /// How long the clients write before the signal.
 const WARM_UP: Duration = Duration::from_millis(200);
@@ -64,7 +64,7 @@ async fn round(arguments: &Arguments, signal: Signal) -> [Duration; 2] {
     for follower in cluster.endpoints.iter().filter(|endpoint| **endpoint != leader) {
         let options = Options { endpoints: vec![follower.clone()], ..Options::default() };
         let client = Client::new(&options).expect("an endpoint");
-        for _ in 0..CLIENTS_OF_A_FOLLOWER {
+        for _ in 0..CLIENTS_PER_FOLLOWER {
             clients.spawn(write_past(client.clone(), Arc::clone(&signalled)));
         }
     }

@@ -72,8 +72,13 @@ async fn memory_and_idle(name: &str, cluster: &Cluster) {
     let before: Vec<_> = cluster.nodes.iter().map(cpu_ticks).collect();
     tokio::time::sleep(idle).await;
     let used = cluster.nodes.iter().zip(before).map(|(node, before)| cpu_ticks(node) - before);
-    let shares: Vec<_> = used.map(|ticks| format!("{:.1} %", ticks as f64 / idle.as_secs_f64())).collect();
-    println!("{name:<28} RssAnon {} MiB   idle CPU of a core {}", memory.join(" / "), shares.join(" / "));
+    let cpu_percents: Vec<_> =
+        used.map(|ticks| format!("{:.1} %", ticks as f64 / idle.as_secs_f64())).collect();
+    println!(
+        "{name:<28} RssAnon {} MiB   idle CPU of a core {}",
+        memory.join(" / "),
+        cpu_percents.join(" / ")
+    );
 }
 
 #[tokio::main]

@@ -1,4 +1,4 @@
-//! What database files cost and what they buy, on three local nodes: the figures of `docs/decisions/database-file.md`.
+//! What database files cost and what they buy, on three local nodes: the figures of `docs/decisions/snapshots.md`.
 //!
 //!     scripts/bench snapshots [--keys 1000000] [--rounds 10] [--only latency,disk,start,memory,away,backup]
 //!
@@ -41,7 +41,7 @@ const NODES: usize = 3;
 /// The bytes of a key and its value.
 const PAIR_BYTES: u64 = 20 + 256;
 /// The longest wait for any step. After this time the benchmark fails instead of hanging.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Nodes of one cluster. Kills its processes when it ends, however it ends.
 struct Cluster {
@@ -207,14 +207,14 @@ fn lograft(arguments: &[&str]) -> Result<String, String> {
     Err(String::from_utf8_lossy(&output.stderr).into_owned())
 }
 
-/// Waits until `there` returns something.
-fn until<T>(what: &str, mut there: impl FnMut() -> Option<T>) -> T {
+/// Waits until `condition` returns something.
+fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {
-        if let Some(found) = there() {
+        if let Some(found) = condition() {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE, "waited in vain until {what}");
+        assert!(begun.elapsed() < TIMEOUT, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(5));
     }
 }
@@ -285,10 +285,10 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
     let (mut peak, mut samples) = (0, 0);
     let mut seed = 1000;
     while left > 0 {
-        let share = left.min(arguments.keys);
-        left -= share;
+        let batch_size = left.min(arguments.keys);
+        left -= batch_size;
         seed += 1;
-        let (seed, count) = (u64::to_string(&seed), share.to_string());
+        let (seed, count) = (u64::to_string(&seed), batch_size.to_string());
         let load = thread::scope(|scope| {
             let load = scope.spawn(|| {
                 cluster.load(
@@ -310,7 +310,7 @@ fn disk(cluster: &Cluster, arguments: &Arguments) {
     cluster.settle();
     cluster.rest();
     let rest = (0..NODES).map(|node| cluster.disk(node).0).max().unwrap_or(0);
-    let state = cluster.number(0, "database_size_bytes").max(1);
+    let state = cluster.number(0, "snapshot_size_bytes").max(1);
     // Two files, half a state of log and a tail, and three segments.
     let bound = 2 * state + state / 2 + state / 5 + 3 * (64 << 20);
     println!(

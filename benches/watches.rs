@@ -1,13 +1,13 @@
 //! What watches cost: the figures of `docs/decisions/watches.md`.
 //!
-//!     scripts/bench watches [--only memory,delivery,difference,quiet] [--keys 1000000] [--seconds 20]
+//!     scripts/bench watches [--only memory,delivery,diff,quiet] [--keys 1000000] [--seconds 20]
 //!                           [--value-bytes 64]
 //!
 //! LOGRAFT is the program of the nodes; without it, they are of this build.
 //!
 //! - `memory`: a node with 10,000 watches, before and after each of them was told a change.
 //! - `delivery`: a cluster of three nodes, 1,000 clients that watch one prefix, and 1,000 Sets a second below it.
-//! - `difference`: what a client receives that was away while 1 % of the keys changed, beside a list of all keys.
+//! - `diff`: what a client receives that was away while 1 % of the keys changed, beside a list of all keys.
 //! - `quiet`: Sets beside 5,000 watches of ranges in which nothing changes.
 //!
 //! The clients are in this process, and share the processor with the nodes. Machines are noisy: compare figures of one run.
@@ -56,7 +56,7 @@ const PORT: u16 = 24_990;
 /// Sets in flight while keys are filled in.
 const WRITERS: usize = 256;
 /// The longest wait for any step. After this time the benchmark fails instead of hanging.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// `lograft cluster` with its nodes. It stops when this is dropped.
 struct Cluster {
@@ -81,7 +81,7 @@ impl Cluster {
         for endpoint in &cluster.endpoints {
             let (client, begun) = (client(endpoint), Instant::now());
             while client.set(set("ready", "yes".to_owned())).await.is_err() {
-                assert!(begun.elapsed() < PATIENCE, "{endpoint} never serves");
+                assert!(begun.elapsed() < TIMEOUT, "{endpoint} never serves");
                 sleep(Duration::from_millis(50)).await;
             }
         }
@@ -124,14 +124,14 @@ fn mib(bytes: u64) -> f64 {
 /// Writes these keys, many at a time, and returns the last revision.
 async fn write(client: &Client, keys: impl Iterator<Item = u64>, letter: &str) -> u64 {
     let value = letter.repeat(256);
-    let (mut keys, mut flying, mut last) = (keys, FuturesUnordered::new(), 0);
+    let (mut keys, mut in_flight, mut last) = (keys, FuturesUnordered::new(), 0);
     loop {
-        while flying.len() < WRITERS
+        while in_flight.len() < WRITERS
             && let Some(key) = keys.next()
         {
-            flying.push(client.set(set(&format!("bench/{key:014}"), value.clone())));
+            in_flight.push(client.set(set(&format!("bench/{key:014}"), value.clone())));
         }
-        let Some(written) = flying.next().await else { return last };
+        let Some(written) = in_flight.next().await else { return last };
         last = last.max(written.expect("it is stored").header.expect("a header").revision);
     }
 }
@@ -140,42 +140,42 @@ async fn memory() {
     const CONNECTIONS: u64 = 20;
     const EACH: u64 = 500;
     let cluster = Cluster::start(1).await;
-    let (heard, before) = (Arc::new(AtomicU64::new(0)), cluster.memory());
+    let (received, before) = (Arc::new(AtomicU64::new(0)), cluster.memory());
     let (mut watches, writer) = (JoinSet::new(), client(&cluster.endpoints[0]));
     for connection in 0..CONNECTIONS {
         let client = client(&cluster.endpoints[0]);
         for number in 0..EACH {
-            let (client, heard) = (Arc::clone(&client), Arc::clone(&heard));
+            let (client, received) = (Arc::clone(&client), Arc::clone(&received));
             let key = format!("bench/{:014}", connection * EACH + number);
             watches.spawn(async move {
                 let mut watch = client.watch(v1::WatchRequest { key, ..Default::default() });
                 loop {
                     watch.next().await.expect("the node serves it");
-                    heard.fetch_add(1, Ordering::Relaxed);
+                    received.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
     }
     let all = CONNECTIONS * EACH;
-    until(|| heard.load(Ordering::Relaxed) >= all).await;
+    until(|| received.load(Ordering::Relaxed) >= all).await;
     let idle = cluster.memory();
     write(&writer, 0..all, "x").await;
-    until(|| heard.load(Ordering::Relaxed) >= 2 * all).await;
-    let told = cluster.memory();
+    until(|| received.load(Ordering::Relaxed) >= 2 * all).await;
+    let after_event = cluster.memory();
     println!(
         "memory: {:.0} MiB without a watch; {all} watches on {CONNECTIONS} connections take {:.0} MiB, {:.1} KiB each; \
          {:.0} MiB after each was told a change",
         mib(before),
         mib(idle - before),
         (idle - before) as f64 / all as f64 / 1024.0,
-        mib(told - before)
+        mib(after_event - before)
     );
 }
 
-async fn until(there: impl Fn() -> bool) {
+async fn until(condition: impl Fn() -> bool) {
     let begun = Instant::now();
-    while !there() {
-        assert!(begun.elapsed() < PATIENCE, "it never happens");
+    while !condition() {
+        assert!(begun.elapsed() < TIMEOUT, "it never happens");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -228,7 +228,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
     /// The delays of one in so many watches are noted.
     const NOTED: usize = 20;
     let cluster = Cluster::start(3).await;
-    let heard = Arc::new(AtomicU64::new(0));
+    let received = Arc::new(AtomicU64::new(0));
     let noted: Arc<Mutex<Vec<(u64, Instant)>>> = Arc::default();
     let mut watches = JoinSet::new();
     for connection in 0..CONNECTIONS {
@@ -236,17 +236,20 @@ async fn delivery(seconds: u64, value_bytes: usize) {
         let endpoint = endpoint.expect("a URL").initial_stream_window_size(1 << 20);
         let channel = endpoint.initial_connection_window_size(8 << 20).connect().await.expect("a connection");
         for number in 0..EACH {
-            let (channel, heard, noted) = (channel.clone(), Arc::clone(&heard), Arc::clone(&noted));
+            let (channel, received, noted) = (channel.clone(), Arc::clone(&received), Arc::clone(&noted));
             watches.spawn(async move {
                 let mut watch = listen(channel, "bench/").await;
                 let mut complete = None;
                 while let Some(revision) = watch.message().await.expect("the node serves it") {
                     let now = Instant::now();
                     // Each revision is a Set of one key below the prefix.
-                    let told = complete.replace(revision).unwrap_or(revision) + 1..=revision;
-                    heard.fetch_add(told.clone().count() as u64, Ordering::Relaxed);
+                    let revisions = complete.replace(revision).unwrap_or(revision) + 1..=revision;
+                    received.fetch_add(revisions.clone().count() as u64, Ordering::Relaxed);
                     if number % NOTED == 0 {
-                        noted.lock().expect("nobody panics").extend(told.map(|revision| (revision, now)));
+                        noted
+                            .lock()
+                            .expect("nobody panics")
+                            .extend(revisions.map(|revision| (revision, now)));
                     }
                 }
             });
@@ -269,7 +272,7 @@ async fn delivery(seconds: u64, value_bytes: usize) {
         });
     }
     let sets: BTreeMap<u64, (Instant, Instant)> = sets.join_all().await.into_iter().collect();
-    until(|| heard.load(Ordering::Relaxed) >= RATE * seconds * (CONNECTIONS * EACH) as u64).await;
+    until(|| received.load(Ordering::Relaxed) >= RATE * seconds * (CONNECTIONS * EACH) as u64).await;
     watches.shutdown().await;
     let mut noted = std::mem::take(&mut *noted.lock().expect("nobody panics"));
     // A node that was behind when the watches began has told them of what was there before.
@@ -283,15 +286,18 @@ async fn delivery(seconds: u64, value_bytes: usize) {
          delivery, {:.1} ms from the call; the Sets themselves {:.1} ms ({} deliveries noted)",
         CONNECTIONS * EACH,
         p99_ms(
-            noted.iter().map(|(revision, told)| told.saturating_duration_since(sets[revision].1)).collect()
+            noted
+                .iter()
+                .map(|(revision, received_at)| received_at.saturating_duration_since(sets[revision].1))
+                .collect()
         ),
-        p99_ms(noted.iter().map(|(revision, told)| *told - sets[revision].0).collect()),
+        p99_ms(noted.iter().map(|(revision, received_at)| *received_at - sets[revision].0).collect()),
         p99_ms(sets.values().map(|(asked, answered)| *answered - *asked).collect()),
         noted.len()
     );
 }
 
-async fn difference(keys: u64) {
+async fn diff(keys: u64) {
     let cluster = Cluster::start(1).await;
     let client = client(&cluster.endpoints[0]);
     let known = write(&client, 0..keys, "a").await;
@@ -303,16 +309,16 @@ async fn difference(keys: u64) {
     let request =
         v1::WatchRequest { from_revision: known + 1, prefix: "bench/".to_owned(), ..Default::default() };
     let (begun, mut watch) = (Instant::now(), client.watch(request));
-    let (mut told_bytes, mut told, mut complete, mut is_difference) = (0, 0, 0, false);
+    let (mut event_bytes, mut event_count, mut complete, mut is_diff) = (0, 0, 0, false);
     while complete < last {
         let response = watch.next().await.expect("the node serves it");
-        told_bytes += response.encoded_len();
-        told += response.events.len();
-        is_difference |= response.net;
+        event_bytes += response.encoded_len();
+        event_count += response.events.len();
+        is_diff |= response.coalesced;
         complete = response.complete_revision;
     }
     let took = begun.elapsed();
-    assert!(is_difference, "the changes themselves are gone");
+    assert!(is_diff, "the changes themselves are gone");
     let (begun, mut listed_bytes, mut start_after) = (Instant::now(), 0, String::new());
     loop {
         let list = v1::ListRequest { prefix: "bench/".to_owned(), start_after, ..Default::default() };
@@ -324,13 +330,13 @@ async fn difference(keys: u64) {
         start_after = page.kvs.last().expect("a key").key.clone();
     }
     println!(
-        "difference: 1 % of {keys} keys changed, ten times: {told} changes told in {:.1} MiB and {:.0} ms; a list has \
+        "diff: 1 % of {keys} keys changed, ten times: {event_count} changes told in {:.1} MiB and {:.0} ms; a list has \
          {:.1} MiB and takes {:.0} ms: {:.1} times the bytes",
-        mib(told_bytes as u64),
+        mib(event_bytes as u64),
         took.as_secs_f64() * 1000.0,
         mib(listed_bytes as u64),
         begun.elapsed().as_secs_f64() * 1000.0,
-        listed_bytes as f64 / told_bytes as f64
+        listed_bytes as f64 / event_bytes as f64
     );
 }
 
@@ -352,10 +358,10 @@ async fn quiet(seconds: u64) {
             if number % 200 == 0 {
                 watches.push((client(&cluster.endpoints[0]), Vec::new()));
             }
-            let (client, of_client) = watches.last_mut().expect("there is one");
+            let (client, client_watches) = watches.last_mut().expect("there is one");
             let mut watch = client.watch(request(number));
             watch.next().await.expect("the node serves it");
-            of_client.push(watch);
+            client_watches.push(watch);
         }
         let (writer, begun) = (client(&cluster.endpoints[0]), Instant::now());
         let mut sets = 0_u64;
@@ -379,8 +385,8 @@ async fn main() {
     if wanted("delivery") {
         delivery(arguments.seconds, arguments.value_bytes).await;
     }
-    if wanted("difference") {
-        difference(arguments.keys).await;
+    if wanted("diff") {
+        diff(arguments.keys).await;
     }
     if wanted("quiet") {
         quiet(arguments.seconds).await;

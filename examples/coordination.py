@@ -52,12 +52,12 @@ def main():
 
     # Hear of every change from a revision on. If the stream breaks, go on at any node with the last response.position.
     watch = kv.Watch(kv_pb2.WatchRequest(prefix="config/", from_revision=revision))
-    told = 0
+    received = 0
     for response in watch:
         for event in response.events:
             print(f"revision {event.kv.mod_revision}: {event.kv.key} is {event.kv.value}")
-            told += 1
-        if told == 2:
+            received += 1
+        if received == 2:
             watch.cancel()
             break
 

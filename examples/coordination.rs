@@ -39,12 +39,12 @@ pub async fn coordinate(client: &Client) -> Result<(), Error> {
     // Hear of every change from a revision on, whichever nodes fail meanwhile.
     let changes = WatchRequest { prefix: "config/".into(), from_revision: revision, ..Default::default() };
     let mut watch = client.watch(changes);
-    let mut told = 0;
-    while told < 2 {
+    let mut received = 0;
+    while received < 2 {
         for event in watch.next().await?.events {
             let kv = event.kv.unwrap_or_default();
             println!("revision {}: {} is {}", kv.mod_revision, kv.key, kv.value);
-            told += 1;
+            received += 1;
         }
     }
 

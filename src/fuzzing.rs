@@ -10,7 +10,7 @@ mod corpora {
     use lograft_fuzzing::play;
 
     #[test]
-    fn of_arguments() {
+    fn arguments_corpus() {
         play("arguments", super::arguments, &["serve", "cluster", "client", "log", "help", "refused"]);
     }
 }

@@ -49,14 +49,14 @@ fn fails(mut command: Command, code: i32) -> String {
 }
 
 #[track_caller]
-fn assert_says(line: &str, parts: &[&str]) {
+fn assert_contains(line: &str, parts: &[&str]) {
     for part in parts {
         assert!(line.contains(part), "{line:?} does not say {part:?}");
     }
 }
 
 /// An address that nothing listens on.
-fn nobody() -> String {
+fn dead_endpoint() -> String {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     listener.local_addr().unwrap().to_string()
 }
@@ -75,15 +75,15 @@ fn help_and_version_go_to_stdout_and_are_no_failure() {
         let output = run(arguments);
         assert_eq!(output.status.code(), Some(OK), "{arguments:?}");
         assert!(output.stderr.is_empty());
-        assert_says(&stdout(&output), &["Usage:", "lograft"]);
+        assert_contains(&stdout(&output), &["Usage:", "lograft"]);
     }
     let help = stdout(&run(&["--help"]));
-    assert_says(
+    assert_contains(
         &help,
         &["Exit codes:", "LOGRAFT_ENDPOINTS", "Examples:", "128", "completions", "man", "--color"],
     );
     let help = stdout(&run(&["serve", "--help"]));
-    assert_says(
+    assert_contains(
         &help,
         &["--max-value-bytes", "LOGRAFT_MAX_VALUE_BYTES", "--initial-cluster", "--config-file", "100ms"],
     );
@@ -95,15 +95,15 @@ fn help_and_version_go_to_stdout_and_are_no_failure() {
 }
 
 #[test]
-fn without_a_verb_the_help_is_shown_and_the_code_is_that_of_bad_arguments() {
+fn without_a_subcommand_the_help_is_shown_with_the_bad_arguments_code() {
     let output = run(&[]);
     assert_eq!(output.status.code(), Some(BAD_ARGUMENTS));
     assert!(output.stdout.is_empty() && !output.stderr.is_empty());
 }
 
 #[test]
-fn bad_arguments_are_told_in_one_line_with_code_128() {
-    for (arguments, says) in [
+fn bad_arguments_are_reported_in_one_line_with_code_128() {
+    for (arguments, expected_text) in [
         (&["serve", "--nme", "n1"][..], &["--nme", "--name"][..]),
         (&["fly"], &["fly"]),
         (&["get"], &["<KEY>"]),
@@ -135,14 +135,14 @@ fn bad_arguments_are_told_in_one_line_with_code_128() {
         (&["bench", "--zipf-exponent", "1"], &["--zipf-exponent needs --distribution zipf"]),
         (&["bench", "--distribution", "pareto"], &["pareto", "uniform", "zipf", "sequential"]),
     ] {
-        assert_says(&fails(lograft(arguments), BAD_ARGUMENTS), says);
+        assert_contains(&fails(lograft(arguments), BAD_ARGUMENTS), expected_text);
     }
 }
 
 #[test]
-fn a_configuration_that_contradicts_itself_is_told_in_one_line_with_code_128() {
+fn a_contradictory_configuration_is_reported_in_one_line_with_code_128() {
     let three = "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380";
-    for (flags, says) in [
+    for (flags, expected_text) in [
         (&["--name", "n4", "--initial-cluster", three][..], &["n4", "not in --initial-cluster"][..]),
         (&["--initial-cluster", "default=http://a:1,default=http://b:1"], &["default", "twice"]),
         (&["--initial-cluster", "default=http://a:1,n2=http://a:1"], &["http://a:1", "same URL"]),
@@ -154,9 +154,9 @@ fn a_configuration_that_contradicts_itself_is_told_in_one_line_with_code_128() {
         (&["--max-value-bytes", "2MiB"], &["raise --max-request-bytes"]),
         (&["--config-file", "/nowhere/lograft.toml"], &["/nowhere/lograft.toml"]),
     ] {
-        for verb in ["serve", "config"] {
-            let arguments = [&[verb], flags].concat();
-            assert_says(&fails(lograft(&arguments), BAD_ARGUMENTS), says);
+        for subcommand in ["serve", "config"] {
+            let arguments = [&[subcommand], flags].concat();
+            assert_contains(&fails(lograft(&arguments), BAD_ARGUMENTS), expected_text);
         }
     }
 }
@@ -173,7 +173,7 @@ fn config_prints_the_merged_result_and_where_each_value_came_from() {
     assert_eq!(output.status.code(), Some(OK));
     let text = stdout(&output);
     let from_file = format!("heartbeat-interval = \"50ms\"  # file, {}:1", file.display());
-    assert_says(
+    assert_contains(
         &text,
         &[
             "max-key-bytes = 70  # flag",
@@ -198,18 +198,18 @@ fn an_unknown_key_of_the_file_is_named_with_its_line() {
     let file = dir.path().join("lograft.toml");
     std::fs::write(&file, "name = \"n1\"\nheart-beat = 50\n").unwrap();
     let line = fails(lograft(&["config", "--config-file", file.to_str().unwrap()]), BAD_ARGUMENTS);
-    assert_says(&line, &["lograft.toml:2", "heart-beat"]);
+    assert_contains(&line, &["lograft.toml:2", "heart-beat"]);
 }
 
 #[test]
-fn completions_for_each_shell_name_verbs_and_flags() {
+fn completions_for_each_shell_name_subcommands_and_flags() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let output = run(&["completions", shell]);
         assert_eq!(output.status.code(), Some(OK), "{shell}");
         assert!(output.stderr.is_empty());
-        assert_says(&stdout(&output), &["lograft", "serve", "max-value-bytes", "command-timeout"]);
+        assert_contains(&stdout(&output), &["lograft", "serve", "max-value-bytes", "command-timeout"]);
     }
-    assert_says(&stdout(&run(&["completions", "--help"])), &["bash", "zsh", "fish"]);
+    assert_contains(&stdout(&run(&["completions", "--help"])), &["bash", "zsh", "fish"]);
     // Client flags may stand before any verb, but are completed only for the verbs whose help lists them.
     let script = stdout(&run(&["completions", "bash"]));
     let serve = script.lines().find(|line| line.contains("--initial-cluster-token")).unwrap();
@@ -217,7 +217,7 @@ fn completions_for_each_shell_name_verbs_and_flags() {
 }
 
 #[test]
-fn bash_takes_its_completions_and_completes_a_verb() {
+fn bash_loads_its_completions_and_completes_a_subcommand() {
     let dir = tempfile::tempdir().unwrap();
     let script = dir.path().join("lograft.bash");
     std::fs::write(&script, run(&["completions", "bash"]).stdout).unwrap();
@@ -227,12 +227,17 @@ fn bash_takes_its_completions_and_completes_a_verb() {
 }
 
 #[test]
-fn manual_pages_of_the_program_and_of_each_verb() {
+fn the_program_and_each_subcommand_have_a_manual_page() {
     let page = stdout(&run(&["man"]));
-    assert_says(&page, &[".TH lograft 1", ".SH SYNOPSIS", "LOGRAFT_ENDPOINTS", "serve"]);
-    for (verb, says) in [("serve", "max\\-value\\-bytes"), ("get", "serializable"), ("man", "VERB")] {
-        let page = stdout(&run(&["man", verb]));
-        assert_says(&page, &[&format!(".TH lograft\\-{verb} 1").replace("\\-", "-"), ".SH SYNOPSIS", says]);
+    assert_contains(&page, &[".TH lograft 1", ".SH SYNOPSIS", "LOGRAFT_ENDPOINTS", "serve"]);
+    for (subcommand, expected_text) in
+        [("serve", "max\\-value\\-bytes"), ("get", "serializable"), ("man", "SUBCOMMAND")]
+    {
+        let page = stdout(&run(&["man", subcommand]));
+        assert_contains(
+            &page,
+            &[&format!(".TH lograft\\-{subcommand} 1").replace("\\-", "-"), ".SH SYNOPSIS", expected_text],
+        );
     }
 }
 
@@ -273,37 +278,37 @@ fn the_log_of_serve_is_colored_when_asked_for() {
 
 #[test]
 fn no_endpoint_is_a_bad_connection_that_names_each() {
-    let (one, two) = (nobody(), nobody());
+    let (one, two) = (dead_endpoint(), dead_endpoint());
     let endpoints = format!("{one},{two}");
-    for verb in [&["get", "k"][..], &["set", "k", "v"], &["del", "k"], &["list"], &["bench"]] {
-        let line = fails(lograft(&[verb, &["--endpoints", &endpoints]].concat()), BAD_CONNECTION);
-        assert_says(&line, &[&one, &two]);
+    for subcommand in [&["get", "k"][..], &["set", "k", "v"], &["del", "k"], &["list"], &["bench"]] {
+        let line = fails(lograft(&[subcommand, &["--endpoints", &endpoints]].concat()), BAD_CONNECTION);
+        assert_contains(&line, &[&one, &two]);
     }
     for variable in [one.clone(), format!("{one},")] {
         let mut command = lograft(&["get", "k"]);
         command.env("LOGRAFT_ENDPOINTS", variable);
-        assert_says(&fails(command, BAD_CONNECTION), &[&one]);
+        assert_contains(&fails(command, BAD_CONNECTION), &[&one]);
     }
-    assert_says(&fails(lograft(&["--endpoints", &one, "get", "k"]), BAD_CONNECTION), &[&one]);
+    assert_contains(&fails(lograft(&["--endpoints", &one, "get", "k"]), BAD_CONNECTION), &[&one]);
     let output = run(&["-w", "table", "--endpoints", &endpoints, "status"]);
     assert_eq!(output.status.code(), Some(BAD_CONNECTION));
-    assert_says(&stdout(&output), &[&one, &two, "unreachable"]);
+    assert_contains(&stdout(&output), &[&one, &two, "unreachable"]);
     let output = run(&["health", "--endpoints", &endpoints]);
     assert_eq!(output.status.code(), Some(BAD_CONNECTION));
-    assert_says(&stdout(&output), &[&format!("{one}, unhealthy: "), &format!("{two}, unhealthy: ")]);
+    assert_contains(&stdout(&output), &[&format!("{one}, unhealthy: "), &format!("{two}, unhealthy: ")]);
     let output = run(&["status", "-w", "json", "--endpoints", &endpoints]);
     assert_eq!(output.status.code(), Some(BAD_CONNECTION));
-    assert_says(&stdout(&output), &["\"error\"", &one, &two]);
+    assert_contains(&stdout(&output), &["\"error\"", &one, &two]);
 }
 
 #[test]
 fn a_set_without_a_value_and_with_nothing_on_stdin_is_invalid_input() {
     // Stdin is /dev/null, as in many scripts.
-    let line = fails(lograft(&["set", "k", "--endpoints", &nobody()]), INVALID_INPUT);
-    assert_says(&line, &["no value", "stdin is empty", "''"]);
+    let line = fails(lograft(&["set", "k", "--endpoints", &dead_endpoint()]), INVALID_INPUT);
+    assert_contains(&line, &["no value", "stdin is empty", "''"]);
     // These go on to the connection.
     for explicit in ["-", ""] {
-        fails(lograft(&["set", "k", explicit, "--endpoints", &nobody()]), BAD_CONNECTION);
+        fails(lograft(&["set", "k", explicit, "--endpoints", &dead_endpoint()]), BAD_CONNECTION);
     }
 }
 
@@ -355,7 +360,7 @@ impl Drop for Solo {
 }
 
 #[test]
-fn a_running_node_is_asked_by_every_name_of_a_verb() {
+fn every_subcommand_alias_works_against_a_running_node() {
     let node = Solo::start();
     let ok = |arguments: &[&str]| {
         let output = node.run(arguments);
@@ -366,7 +371,7 @@ fn a_running_node_is_asked_by_every_name_of_a_verb() {
     assert_eq!(ok(&["get", "--fail", "k"]), "k\nv\n");
     assert_eq!(ok(&["rm", "k"]), "1\n");
     assert_eq!(ok(&["get", "k"]), "", "without the flag a missing key is no failure");
-    assert_says(&fails(node.command(&["get", "--fail", "k"]), NO_SUCH_KEY), &["no such key"]);
+    assert_contains(&fails(node.command(&["get", "--fail", "k"]), NO_SUCH_KEY), &["no such key"]);
     assert_eq!(ok(&["set", "escape", "\x1b[31mred\x1b[0m"]), "OK\n");
     assert_eq!(ok(&["get", "escape"]), "escape\n\x1b[31mred\x1b[0m\n", "a pipe gets what was stored");
 
@@ -376,7 +381,7 @@ fn a_running_node_is_asked_by_every_name_of_a_verb() {
         ok(&["health", "--cluster", "-w", "json"]),
         format!("[{{\"endpoint\":\"{endpoint}\",\"health\":true}}]\n")
     );
-    assert_says(&ok(&["status", "--cluster"]), &[&format!("{endpoint}, solo, leader, leader solo, ")]);
+    assert_contains(&ok(&["status", "--cluster"]), &[&format!("{endpoint}, solo, leader, leader solo, ")]);
     let id = ok(&["status", "-w", "json"]);
     let id: serde_json::Value = serde_json::from_str(&id).unwrap();
     let id = id[0]["status"]["members"][0]["id"].as_str().unwrap();
@@ -413,7 +418,7 @@ fn any_bytes_come_back_from_stdin_a_file_and_an_argument() {
     assert_eq!(node.command(&["get"]).arg(key).output().unwrap().stdout, b"\xff/key\nv\n");
     assert_eq!(node.run(&["list", "--reverse", "--keys-only"]).stdout, b"\xff/key\nfrom/stdin\nfrom/file\n");
     assert_eq!(stdout(&node.run(&["list", "--prefix", "from/", "--count-only"])), "2\n");
-    assert_says(
+    assert_contains(
         &fails(node.command(&["set", "k", "--value-file", "/nowhere"]), INVALID_INPUT),
         &["/nowhere"],
     );
@@ -429,7 +434,7 @@ fn a_watch_ends_with_its_reader_and_never_takes_an_empty_key_for_all() {
     assert_eq!(line, "SET\n");
     // The reader is gone, and nothing changes any more.
     assert_eq!(watch.wait().unwrap().code(), Some(OK));
-    assert_says(&fails(node.command(&["watch", ""]), INVALID_INPUT), &["key is 0 bytes"]);
+    assert_contains(&fails(node.command(&["watch", ""]), INVALID_INPUT), &["key is 0 bytes"]);
 }
 
 #[test]
@@ -460,16 +465,16 @@ fn a_bench_measures_and_checks_a_running_node() {
 
     let output = node.run(&["bench", "--fill", "10", "--check"]);
     let text = stdout(&output);
-    assert_says(&text, &["fill writes: 10 ok, ", "p99.9 ", "0 not applied, 0 unknown, 0 other\n"]);
-    assert_says(&text, &["check: 10 keys, 0 wrong, 0 unread\n"]);
+    assert_contains(&text, &["fill writes: 10 ok, ", "p99.9 ", "0 not applied, 0 unknown, 0 other\n"]);
+    assert_contains(&text, &["check: 10 keys, 0 wrong, 0 unread\n"]);
     assert_eq!(text.lines().count(), 2, "{text}");
     let table = stdout(&node.run(&["bench", "--fill", "10", "-w", "table"]));
-    assert_says(&table, &["NOT APPLIED", "P99.9", "| fill", "| writes"]);
+    assert_contains(&table, &["NOT APPLIED", "P99.9", "| fill", "| writes"]);
     // Every value is above the node's limit.
     let refused = node.command(&["bench", "--fill", "3", "--value-bytes", "1048577"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(ERROR), "{refused:?}");
-    assert_says(&stdout(&refused), &["fill writes: 0 ok", "p50 -", "3 not applied, 0 unknown"]);
-    assert_says(&String::from_utf8(refused.stderr).unwrap(), &["3 operations failed", "1048577"]);
+    assert_contains(&stdout(&refused), &["fill writes: 0 ok", "p50 -", "3 not applied, 0 unknown"]);
+    assert_contains(&String::from_utf8(refused.stderr).unwrap(), &["3 operations failed", "1048577"]);
 }
 
 #[test]
@@ -494,7 +499,7 @@ fn a_bench_that_is_interrupted_prints_the_figures_until_then() {
     assert_eq!(document["interrupted"], true);
     assert!(document["run"]["writes"]["ok"].as_u64().unwrap() > 0, "{document}");
     assert!(document["check"].is_null(), "{document}");
-    assert_says(&String::from_utf8(output.stderr).unwrap(), &["interrupted: the figures"]);
+    assert_contains(&String::from_utf8(output.stderr).unwrap(), &["interrupted: the figures"]);
 }
 
 #[test]
@@ -502,7 +507,7 @@ fn log_of_what_is_no_data_directory_is_invalid_input() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     for path in [path, "/nowhere"] {
-        assert_says(&fails(lograft(&["log", path]), INVALID_INPUT), &[path, "not a data directory"]);
+        assert_contains(&fails(lograft(&["log", path]), INVALID_INPUT), &[path, "not a data directory"]);
     }
 }
 
@@ -514,7 +519,7 @@ fn a_cluster_whose_port_is_in_use_starts_nothing() {
     let data = dir.path().join("data");
     let arguments = ["cluster", "--base-client-port", &port, "--data-dir", data.to_str().unwrap()];
     let line = fails(lograft(&arguments), ERROR);
-    assert_says(&line, &[&port, "--base-client-port", "nothing was started"]);
+    assert_contains(&line, &[&port, "--base-client-port", "nothing was started"]);
     assert!(!Path::new(&data).exists());
 }
 
@@ -534,7 +539,7 @@ fn closed_output_never_changes_the_exit_code() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&backup, bytes).unwrap();
-    let (up, down) = (&*node.endpoint, &*nobody());
+    let (up, down) = (&*node.endpoint, &*dead_endpoint());
     for (arguments, code) in [
         (&["config"][..], OK),
         (&["--help"], OK),

@@ -38,7 +38,7 @@ fn texts() -> Vec<(String, String)> {
 }
 
 /// The lines that break a rule.
-fn breaches(texts: &[(String, String)], breaks: impl Fn(&str, &str) -> bool) -> Vec<String> {
+fn violations(texts: &[(String, String)], breaks: impl Fn(&str, &str) -> bool) -> Vec<String> {
     let lines = texts
         .iter()
         .flat_map(|(name, text)| text.lines().enumerate().map(move |(at, line)| (name, at, line)));
@@ -88,17 +88,17 @@ fn dependencies_point_one_way() {
 }
 
 #[test]
-fn no_file_names_a_path_of_somebodys_machine() {
-    assert_eq!(breaches(&texts(), names_a_machine), Vec::<String>::new());
+fn no_file_contains_a_machine_specific_path() {
+    assert_eq!(violations(&texts(), names_a_machine), Vec::<String>::new());
 }
 
 #[test]
-fn lines_of_the_documentation_end_in_time() {
-    assert_eq!(breaches(&texts(), is_too_wide), Vec::<String>::new());
+fn documentation_lines_fit_the_column_limit() {
+    assert_eq!(violations(&texts(), is_too_wide), Vec::<String>::new());
 }
 
 #[test]
-fn the_tests_that_hold_the_promises_of_security_exist() {
+fn the_tests_named_in_the_security_policy_exist() {
     let texts = texts();
     let (_, promises) = texts.iter().find(|(name, _)| name.ends_with("SECURITY.md")).expect("it is there");
     let names = promises.split('`').skip(1).step_by(2).filter(|name| name.matches('_').count() > 2);
@@ -112,7 +112,7 @@ fn the_tests_that_hold_the_promises_of_security_exist() {
 }
 
 #[test]
-fn the_functions_that_the_tour_of_the_code_names_are_where_it_says() {
+fn the_functions_named_in_the_code_tour_exist_at_their_links() {
     let tour = fs::read_to_string("docs/TOUR.md").expect("it is there");
     let links = tour.split("[`").skip(1).map(|rest| {
         let (name, rest) = rest.split_once("`](../").expect("a link into the source");
@@ -129,9 +129,9 @@ fn the_functions_that_the_tour_of_the_code_names_are_where_it_says() {
 }
 
 #[test]
-fn planted_breaches_are_found_with_their_line() {
+fn injected_violations_are_reported_with_their_line() {
     let text = format!("fine\nsee {}alice\n{}", MACHINE_PATHS[0], "x".repeat(MAX_DOC_COLUMNS + 1));
     let texts = [("a.md".to_owned(), text)];
-    assert_eq!(breaches(&texts, names_a_machine), [format!("a.md:2: see {}alice", MACHINE_PATHS[0])]);
-    assert_eq!(breaches(&texts, is_too_wide).len(), 1);
+    assert_eq!(violations(&texts, names_a_machine), [format!("a.md:2: see {}alice", MACHINE_PATHS[0])]);
+    assert_eq!(violations(&texts, is_too_wide).len(), 1);
 }

@@ -21,7 +21,7 @@ groups:
           summary: "The disk of {{ $labels.instance }} is full"
           description: "Make room on it. Writes go on by themselves."
       - alert: LograftDiskLostData
-        expr: lograft_member_losses > 0
+        expr: lograft_member_data_loss_total > 0
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.member }} has lost data that it had confirmed"
@@ -53,7 +53,7 @@ groups:
           summary: "A CA of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Rotate the CA: see 'A certificate has expired' in OPERATIONS.md."
       - alert: LograftAuditLogFails
-        expr: increase(lograft_audit_failures[15m]) > 0
+        expr: increase(lograft_audit_failures_total[15m]) > 0
         annotations:
           summary: "{{ $labels.instance }} cannot write its audit log"
           description: "Lines are missing, or changes are refused (--audit-log-required). Is its disk full?"

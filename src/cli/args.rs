@@ -56,17 +56,17 @@ pub struct ClientArgs {
     #[arg(short = 'w', long, value_name = "FORMAT", value_enum, default_value_t = Format::Simple)]
     pub write_out: Format,
     /// How long to wait for the response [default: 5s]
-    #[arg(long, value_name = "DURATION", value_parser = patience)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout)]
     pub command_timeout: Option<Duration>,
     /// How long each endpoint may take to accept a connection, and then to complete the handshake
-    #[arg(long, value_name = "DURATION", value_parser = patience, default_value = "2s")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, default_value = "2s")]
     pub dial_timeout: Duration,
 }
 
 impl ClientArgs {
     /// How long to wait for the response to a request.
-    pub fn patience(&self) -> Duration {
-        self.command_timeout.unwrap_or(DEFAULT_PATIENCE)
+    pub fn timeout(&self) -> Duration {
+        self.command_timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// The options of a client of these endpoints.
@@ -77,7 +77,7 @@ impl ClientArgs {
             insecure_token: self.insecure_token,
             tls: self.tls(),
             dial_timeout: self.dial_timeout,
-            command_timeout: self.patience(),
+            command_timeout: self.timeout(),
             ..Options::default()
         })
     }
@@ -107,7 +107,7 @@ pub fn check_symlinks(path: &Path) -> Result<(), Failure> {
     file::check_symlinks(path).map_err(|error| Failure::new(Code::InvalidInput, error.to_string()))
 }
 
-const DEFAULT_PATIENCE: Duration = Duration::from_secs(5);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
@@ -136,7 +136,7 @@ impl Endpoints {
     }
 }
 
-fn patience(text: &str) -> Result<Duration, String> {
+fn parse_timeout(text: &str) -> Result<Duration, String> {
     // A day is longer than anybody waits for one command, and far below where timers overflow.
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(86_400))
 }

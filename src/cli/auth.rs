@@ -10,10 +10,10 @@ use clap::{Args, Subcommand, value_parser};
 
 use super::args::ClientArgs;
 use super::args::check_symlinks;
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use super::render;
-use super::verbs::{INTERRUPTED_WRITE, client, run};
+use super::subcommands::{INTERRUPTED_WRITE, client, run};
 use lograft_client::v1;
 use lograft_client::v1::change_auth_request::Change;
 use lograft_config::parse_duration;
@@ -34,7 +34,7 @@ A client with a certificate needs no token: its common name is the user. Tokens 
 over TLS, or on the same machine. While rights are checked, there is always an operator.";
 
 #[derive(Debug, Subcommand)]
-pub enum AuthVerb {
+pub enum AuthCommand {
     /// Check rights from now on
     Enable(ClientArgs),
     /// Let everybody do everything
@@ -44,7 +44,7 @@ pub enum AuthVerb {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum RoleVerb {
+pub enum RoleCommand {
     /// Add a role, or replace it
     Set {
         /// Its name
@@ -105,7 +105,7 @@ pub struct NameArgs {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum UserVerb {
+pub enum UserCommand {
     /// Add a user, or replace their roles
     Set {
         /// Their name: the common name of their certificate, if they have one
@@ -124,7 +124,7 @@ pub enum UserVerb {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum TokenVerb {
+pub enum TokenCommand {
     /// Make a token for a user: nobody can print it again
     New {
         /// The user
@@ -132,7 +132,7 @@ pub enum TokenVerb {
         /// Write it to this new file, which only you can read; absent: print it
         file: Option<PathBuf>,
         /// It names nobody after this time, such as 30d [default: it does not expire]
-        #[arg(long, value_name = "DURATION", value_parser = life)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         expires_in: Option<Duration>,
         #[command(flatten)]
         client: ClientArgs,
@@ -156,16 +156,16 @@ fn size(text: &str) -> Result<u64, String> {
 }
 
 /// Reads for how long a token is good.
-fn life(text: &str) -> Result<Duration, String> {
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
     /// A hundred years, as durations count them.
     const LONGEST: Duration = Duration::from_secs(100 * 31_557_600);
     parse_duration(text, Duration::from_secs(1)..=LONGEST)
 }
 
 /// Runs a verb of `auth`.
-pub fn auth(verb: &AuthVerb) -> Result<(), Failure> {
-    match verb {
-        AuthVerb::Enable(args) => {
+pub fn auth(subcommand: &AuthCommand) -> Result<(), Failure> {
+    match subcommand {
+        AuthCommand::Enable(args) => {
             let client = client(args)?;
             let shown = async {
                 client.change_auth(Change::Enabled(true)).await?;
@@ -173,15 +173,15 @@ pub fn auth(verb: &AuthVerb) -> Result<(), Failure> {
             };
             output::print(&render::auth::enabled(args.write_out, run(shown, INTERRUPTED_WRITE)?))
         }
-        AuthVerb::Disable(args) => change(args, Change::Enabled(false)),
-        AuthVerb::Show(args) => output::print(&render::auth::shown(args.write_out, show(args)?)),
+        AuthCommand::Disable(args) => change(args, Change::Enabled(false)),
+        AuthCommand::Show(args) => output::print(&render::auth::shown(args.write_out, show(args)?)),
     }
 }
 
 /// Runs a verb of `role`.
-pub fn role(verb: &RoleVerb) -> Result<(), Failure> {
-    match verb {
-        &RoleVerb::Set {
+pub fn role(subcommand: &RoleCommand) -> Result<(), Failure> {
+    match subcommand {
+        &RoleCommand::Set {
             ref name,
             ref read,
             ref write,
@@ -192,15 +192,15 @@ pub fn role(verb: &RoleVerb) -> Result<(), Failure> {
             quota,
             ref client,
         } => {
-            let right = |prefix: &String, read, write| v1::KeyRight {
+            let permission = |prefix: &String, read, write| v1::KeyPermission {
                 prefix: prefix.clone(),
                 read,
                 write,
                 ..Default::default()
             };
-            let reads = read.iter().map(|prefix| right(prefix, true, write.contains(prefix)));
+            let reads = read.iter().map(|prefix| permission(prefix, true, write.contains(prefix)));
             let writes = write.iter().filter(|prefix| !read.contains(prefix));
-            let keys = reads.chain(writes.map(|prefix| right(prefix, false, true))).collect();
+            let keys = reads.chain(writes.map(|prefix| permission(prefix, false, true))).collect();
             let QuotaArgs { max_keys, max_bytes, max_leases, max_watches } = quota;
             let quota = v1::Resources {
                 keys: max_keys.unwrap_or(0),
@@ -213,36 +213,36 @@ pub fn role(verb: &RoleVerb) -> Result<(), Failure> {
             let role = v1::Role { name, keys, operator, observer, backup, lease, quota, used: None };
             change(client, Change::SetRole(role))
         }
-        RoleVerb::List(args) => output::print(&render::auth::roles(args.write_out, show(args)?)),
-        RoleVerb::Remove(args) => change(&args.client, Change::RemoveRole(args.name.clone())),
+        RoleCommand::List(args) => output::print(&render::auth::roles(args.write_out, show(args)?)),
+        RoleCommand::Remove(args) => change(&args.client, Change::RemoveRole(args.name.clone())),
     }
 }
 
 /// Runs a verb of `user`.
-pub fn user(verb: &UserVerb) -> Result<(), Failure> {
-    match verb {
-        UserVerb::Set { name, roles, client } => {
+pub fn user(subcommand: &UserCommand) -> Result<(), Failure> {
+    match subcommand {
+        UserCommand::Set { name, roles, client } => {
             let user = v1::User { name: name.clone(), roles: roles.clone(), tokens: Vec::new() };
             change(client, Change::SetUser(user))
         }
-        UserVerb::List(args) => output::print(&render::auth::users(args.write_out, show(args)?)),
-        UserVerb::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
+        UserCommand::List(args) => output::print(&render::auth::users(args.write_out, show(args)?)),
+        UserCommand::Remove(args) => change(&args.client, Change::RemoveUser(args.name.clone())),
     }
 }
 
 /// Runs a verb of `token`.
-pub fn token(verb: &TokenVerb) -> Result<(), Failure> {
-    match verb {
-        TokenVerb::New { user, file, expires_in, client } => {
+pub fn token(subcommand: &TokenCommand) -> Result<(), Failure> {
+    match subcommand {
+        TokenCommand::New { user, file, expires_in, client } => {
             let secret = token::new();
             let sha256 = token::digest(&secret).expect("it was just made");
-            let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |life| life.as_secs()));
+            let (user, expires_in_s) = (user.clone(), expires_in.map_or(0, |lifetime| lifetime.as_secs()));
             let token = v1::Token { user, sha256, expires_in_s, ..Default::default() };
             let Some(path) = file else {
                 request(client, Change::AddToken(token))?;
                 output::print(&format!("{secret}\n"))?;
                 if output::is_closed() {
-                    say(
+                    print_stderr(
                         "stdout is closed, so the new token is lost: find it with `lograft token list`, and revoke it",
                     );
                 }
@@ -265,8 +265,8 @@ pub fn token(verb: &TokenVerb) -> Result<(), Failure> {
             }
             writeln!(created, "{secret}").map_err(unwritable)
         }
-        TokenVerb::List(args) => output::print(&render::auth::tokens(args.write_out, show(args)?)),
-        TokenVerb::Revoke { token, client } => {
+        TokenCommand::List(args) => output::print(&render::auth::tokens(args.write_out, show(args)?)),
+        TokenCommand::Revoke { token, client } => {
             let token = v1::Token { sha256: token.clone(), ..Default::default() };
             change(client, Change::RemoveToken(token))
         }

@@ -18,10 +18,10 @@ use crate::cli::args::{ClientArgs, check_symlinks};
 use crate::cli::command_line::{BackupArgs, RestoreArgs, VerifyArgs};
 
 use super::exit::{Code, Failure};
-use super::verbs::{client, run};
+use super::subcommands::{client, run};
 use super::{output, serve};
 use lograft_storage::DirectoryError;
-use lograft_storage::database::DatabaseFile;
+use lograft_storage::snapshot::SnapshotFile;
 
 impl From<BackupError> for Failure {
     fn from(error: BackupError) -> Self {
@@ -47,7 +47,7 @@ impl From<RestoreError> for Failure {
                 DirectoryError::NotEmpty { .. } | DirectoryError::NotADirectory { .. },
             ) => Self::new(Code::InvalidInput, format!("nothing was restored: {error}")),
             RestoreError::Directory(_)
-            | RestoreError::Database(_)
+            | RestoreError::Snapshot(_)
             | RestoreError::Members(_)
             | RestoreError::Pipe(_) => Self::new(Code::Error, format!("nothing was restored: {error}")),
         }
@@ -83,7 +83,7 @@ const INTERRUPTED: &str = "interrupted: no backup was made";
 async fn to_file(
     mut chunks: Chunks,
     mut incoming: IncomingBackup,
-) -> Result<DatabaseFile<lograft_storage::HostOs>, Failure> {
+) -> Result<SnapshotFile<lograft_storage::HostOs>, Failure> {
     let bar = bar("backup");
     while let Some(chunk) = chunks.next().await? {
         incoming.add(chunk.offset, &chunk.data, chunk.size_bytes)?;
@@ -137,7 +137,7 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
     let findings = verify_path(&args.path).map_err(|error| {
         let code = match &error {
             VerifyError::Neither { .. } | VerifyError::Io { .. } => Code::InvalidInput,
-            VerifyError::Directory(_) | VerifyError::Database(_) | VerifyError::Pipe(_) => Code::Error,
+            VerifyError::Directory(_) | VerifyError::Snapshot(_) | VerifyError::Pipe(_) => Code::Error,
         };
         Failure::new(code, error.to_string())
     })?;
@@ -149,9 +149,9 @@ pub(super) fn verify(args: &VerifyArgs) -> Result<(), Failure> {
             Err(Failure::new(Code::Error, message))
         }
         (_, 0) => Ok(()),
-        (parts, damaged) => {
-            let of_newer = findings.files.iter().filter(|file| file.is_newer()).count();
-            Err(Failure::new(Code::Error, damage(&args.path, parts, damaged, of_newer)))
+        (parts, corrupt) => {
+            let newer_parts = findings.files.iter().filter(|file| file.is_newer()).count();
+            Err(Failure::new(Code::Error, corruption_message(&args.path, parts, corrupt, newer_parts)))
         }
     }
 }
@@ -165,13 +165,13 @@ fn refuse_terminal(file: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn damage(path: &Path, parts: usize, damaged: usize, of_newer: usize) -> String {
+fn corruption_message(path: &Path, parts: usize, corrupt: usize, newer_parts: usize) -> String {
     let path = path.display();
-    match (damaged - of_newer, of_newer) {
+    match (corrupt - newer_parts, newer_parts) {
         (0, newer) => format!("{path}: {newer} of {parts} parts written by a newer version"),
-        (damaged, 0) => format!("{path}: {damaged} of {parts} parts damaged"),
-        (damaged, newer) => {
-            format!("{path}: {damaged} of {parts} parts damaged, {newer} written by a newer version")
+        (corrupt, 0) => format!("{path}: {corrupt} of {parts} parts damaged"),
+        (corrupt, newer) => {
+            format!("{path}: {corrupt} of {parts} parts damaged, {newer} written by a newer version")
         }
     }
 }

@@ -16,7 +16,7 @@ use lograft_config::HttpUrl;
 use crate::cli::command_line::BenchArgs;
 use render::Report;
 
-use super::exit::{Code, Failure, cannot_start, say};
+use super::exit::{Code, Failure, cannot_start, print_stderr};
 use super::output;
 
 /// How often the progress bar moves.
@@ -32,15 +32,17 @@ pub(super) fn run(args: &BenchArgs) -> Result<(), Failure> {
         let mut report = Report { seed: plan.seed, ..Report::default() };
         load.connect().await?;
         if plan.fill > 0 {
-            report.fill = Some(watched(&load, "fill", Length::Operations(plan.fill), load.fill()).await?);
+            report.fill =
+                Some(with_progress_bar(&load, "fill", Length::Operations(plan.fill), load.fill()).await?);
         }
         if !plan.duration.is_zero() && !load.is_stopped() {
             let length = Length::Time(plan.warm_up + plan.duration);
-            report.run = Some(watched(&load, "run", length, load.run()).await?);
+            report.run = Some(with_progress_bar(&load, "run", length, load.run()).await?);
         }
         if plan.check && !load.is_stopped() {
             let written = plan.fill.max(plan.keys);
-            report.check = watched(&load, "check", Length::Operations(written), load.check()).await?;
+            report.check =
+                with_progress_bar(&load, "check", Length::Operations(written), load.check()).await?;
         }
         report.interrupted = load.is_stopped();
         Ok::<_, Failure>(report)
@@ -70,7 +72,7 @@ enum Length {
 
 /// Runs a part with a progress bar, which is hidden if stderr is not a terminal. Ctrl-C stops the load; a second Ctrl-C
 /// ends the program.
-async fn watched<T: Target, R>(
+async fn with_progress_bar<T: Target, R>(
     load: &Arc<Load<T>>,
     name: &'static str,
     length: Length,
@@ -95,11 +97,11 @@ async fn watched<T: Target, R>(
             }
             _ = ticks.tick() => {
                 let (done, seconds) = (load.done() - done_before, begun.elapsed().as_secs_f64());
-                let share = match length {
+                let fraction = match length {
                     Length::Operations(all) => done as f64 / all as f64,
                     Length::Time(all) => seconds / all.as_secs_f64(),
                 };
-                bar.set_position((share * STEPS as f64) as u64);
+                bar.set_position((fraction * STEPS as f64) as u64);
                 bar.set_message(format!("{done} operations, {:.0}/s", done as f64 / seconds.max(0.001)));
             }
         }
@@ -115,10 +117,10 @@ fn verdict(report: &Report) -> Result<(), Failure> {
     let failed: u64 = tallies().map(|tally| tally.failed()).sum();
     let first = tallies().find_map(|tally| tally.first_error.as_deref()).unwrap_or("nothing was sent");
     if failed > 0 {
-        say(&format!("{failed} operations failed; the first error: {first}"));
+        print_stderr(&format!("{failed} operations failed; the first error: {first}"));
     }
-    if let Some(check) = report.check.as_ref().filter(|check| !check.is_right()) {
-        check.findings.iter().for_each(|finding| say(finding));
+    if let Some(check) = report.check.as_ref().filter(|check| !check.is_correct()) {
+        check.findings.iter().for_each(|finding| print_stderr(finding));
         let (wrong, unread) = (check.wrong, check.unread);
         let message = format!("the check failed: {wrong} keys hold something else, {unread} cannot be read");
         return Err(Failure::new(Code::Error, message));

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::exit::{Code, Failure};
 use super::output;
-use crate::cli::authority::{self, ADMIN, Authority, Folders, Pair, VALID_DAYS, days};
+use crate::cli::ca::{self, ADMIN, CertificateAuthority, Folders, Pair, VALID_DAYS, days};
 use lograft_types::check_name;
 
 pub(super) const CERT_NOTES: &str = "\
@@ -28,14 +28,14 @@ The files of a node are never replaced by those of a client, nor the other way r
 Clients may reach a node at its name and at localhost in any case; --host adds other places.";
 
 #[derive(Debug, Subcommand)]
-pub enum CertVerb {
+pub enum CertCommand {
     /// Make a certificate authority
     Ca {
         /// How long it is valid, in days
         #[arg(long, value_name = "DAYS", default_value_t = VALID_DAYS.0, value_parser = clap::value_parser!(u32).range(1..=36500))]
         days: u32,
         #[command(flatten)]
-        place: Place,
+        location: CertDirArgs,
     },
     /// Make the certificate of a node
     Node {
@@ -46,7 +46,7 @@ pub enum CertVerb {
         #[command(flatten)]
         validity: Validity,
         #[command(flatten)]
-        place: Place,
+        location: CertDirArgs,
     },
     /// Make everything for a cluster: an authority, unless there is one, and new certificates
     All {
@@ -60,7 +60,7 @@ pub enum CertVerb {
         #[command(flatten)]
         hosts: Hosts,
         #[command(flatten)]
-        place: Place,
+        location: CertDirArgs,
     },
     /// Make the certificate of a client
     Client {
@@ -69,12 +69,12 @@ pub enum CertVerb {
         #[command(flatten)]
         validity: Validity,
         #[command(flatten)]
-        place: Place,
+        location: CertDirArgs,
     },
 }
 
 #[derive(Debug, Args)]
-pub struct Place {
+pub struct CertDirArgs {
     /// Where the authority's files are, and where the new ones go
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
@@ -95,55 +95,55 @@ pub struct Validity {
 }
 
 /// Makes keys and certificates, and prints where they are.
-pub fn run(verb: &CertVerb) -> Result<(), Failure> {
-    let (CertVerb::Ca { place, .. }
-    | CertVerb::Node { place, .. }
-    | CertVerb::All { place, .. }
-    | CertVerb::Client { place, .. }) = verb;
-    super::args::check_symlinks(&place.dir)?;
+pub fn run(subcommand: &CertCommand) -> Result<(), Failure> {
+    let (CertCommand::Ca { location, .. }
+    | CertCommand::Node { location, .. }
+    | CertCommand::All { location, .. }
+    | CertCommand::Client { location, .. }) = subcommand;
+    super::args::check_symlinks(&location.dir)?;
     // Once there are folders, the certificates belong there.
-    if let CertVerb::All { nodes, folders, hosts, place } = verb
-        && (*folders || Folders::find(&place.dir).is_some())
+    if let CertCommand::All { nodes, folders, hosts, location } = subcommand
+        && (*folders || Folders::find(&location.dir).is_some())
     {
         let named = nodes.iter().try_for_each(|name| check_name(name));
-        let made = named.and_then(|()| Folders::provide(&place.dir, nodes, &hosts.hosts));
+        let made = named.and_then(|()| Folders::provide(&location.dir, nodes, &hosts.hosts));
         let made = made.map_err(|why| Failure::new(Code::InvalidInput, why))?;
         let line = |folder: &PathBuf| format!("wrote {}\n", folder.display());
         return output::print(&made.iter().map(line).collect::<String>());
     }
-    let made = make(verb).map_err(|why| Failure::new(Code::InvalidInput, why))?;
+    let made = make(subcommand).map_err(|why| Failure::new(Code::InvalidInput, why))?;
     let line = |Pair { cert, key }: &Pair| format!("wrote {} and {}\n", cert.display(), key.display());
     output::print(&made.iter().map(line).collect::<String>())
 }
 
-fn make(verb: &CertVerb) -> Result<Vec<Pair>, String> {
-    let pair = match verb {
-        CertVerb::Ca { days: valid, place } => {
-            Authority::create(&place.dir, days(*valid))?;
-            Authority::files(&place.dir)
+fn make(subcommand: &CertCommand) -> Result<Vec<Pair>, String> {
+    let pair = match subcommand {
+        CertCommand::Ca { days: valid, location } => {
+            CertificateAuthority::create(&location.dir, days(*valid))?;
+            CertificateAuthority::files(&location.dir)
         }
-        CertVerb::Node { name, hosts, validity, place } => {
+        CertCommand::Node { name, hosts, validity, location } => {
             check_name(name)?;
             let valid = days(validity.days);
-            match Folders::find(&place.dir) {
+            match Folders::find(&location.dir) {
                 Some(folders) => folders.issue_node(name, &hosts.hosts, valid)?,
-                None => Authority::open(&place.dir)?.issue_node(name, &hosts.hosts, valid)?,
+                None => CertificateAuthority::open(&location.dir)?.issue_node(name, &hosts.hosts, valid)?,
             }
         }
-        CertVerb::Client { name, validity, place } => {
+        CertCommand::Client { name, validity, location } => {
             check_name(name)?;
             let valid = days(validity.days);
-            match Folders::find(&place.dir) {
+            match Folders::find(&location.dir) {
                 Some(folders) => folders.issue_client(name, valid)?,
-                None => Authority::open(&place.dir)?.issue_client(name, valid)?,
+                None => CertificateAuthority::open(&location.dir)?.issue_client(name, valid)?,
             }
         }
-        CertVerb::All { nodes, hosts, place, .. } => {
+        CertCommand::All { nodes, hosts, location, .. } => {
             nodes.iter().try_for_each(|name| check_name(name))?;
-            authority::provide(&place.dir, nodes.iter().map(String::as_str), &hosts.hosts)?;
+            ca::provide(&location.dir, nodes.iter().map(String::as_str), &hosts.hosts)?;
             let names = nodes.iter().map(String::as_str).chain([ADMIN]);
-            let made = names.map(|name| Pair::at(&place.dir, name));
-            return Ok([Authority::files(&place.dir)].into_iter().chain(made).collect());
+            let made = names.map(|name| Pair::at(&location.dir, name));
+            return Ok([CertificateAuthority::files(&location.dir)].into_iter().chain(made).collect());
         }
     };
     Ok(vec![pair])

@@ -1,6 +1,6 @@
 //! `lograft cluster`: several nodes on this machine, each in its own process, so that each can be killed.
 //!
-//! One task per node keeps it running ([`child`]). Another task polls all nodes and reports what changes ([`news`]).
+//! One task per node keeps it running ([`child`]). Another task polls all nodes and reports what changes ([`observer`]).
 //! This module prints the events and waits for Ctrl-C. The output of each node goes into a file of its own.
 //!
 //! # Caveats
@@ -9,8 +9,8 @@
 //! - The ports are checked before the nodes start, but another process may still take one. The node then says so and
 //!   ends.
 
+mod bootstrap;
 mod child;
-mod founding;
 mod observer;
 mod plan;
 
@@ -30,7 +30,7 @@ use super::output::{self, quoted};
 use super::signals::Signals;
 use crate::cli::args::check_symlinks;
 use crate::cli::command_line::ClusterArgs;
-use child::{Event, Keeper, Stop};
+use child::{Event, NodeSupervisor, Stop};
 use lograft_client::TlsFiles;
 use lograft_server::server::systemd;
 use plan::Plan;
@@ -52,7 +52,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), Failure> {
     let _lock = lock.map_or_else(|| self::lock(&args.data_dir), Ok)?;
     plan.certify().map_err(failure)?;
     let is_new = !plan.nodes.iter().any(|node| Directory::is_begun(&node.data_dir));
-    plan.found().map_err(failure)?;
+    plan.bootstrap().map_err(failure)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
     runtime.block_on(supervise(Arc::new(plan), is_new, !args.no_restart))
 }
@@ -74,13 +74,13 @@ fn lock(dir: &Path) -> Result<File, Failure> {
 async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), Failure> {
     let mut signals = Signals::without_hangup().map_err(cannot_start)?;
     let executable = std::env::current_exe().map_err(cannot_start)?;
-    tell(&format!("nodes: {}; what they say is in {}", plan.nodes.len(), plan.logs()));
+    report(&format!("nodes: {}; what they say is in {}", plan.nodes.len(), plan.logs()));
     systemd::ready(&format!("keeps {} nodes running; what they say is in {}", plan.nodes.len(), plan.logs()));
     let (events, mut happened) = mpsc::channel(64);
     let (stop, stopping) = watch::channel(Stop::No);
-    let keepers: Vec<_> = (0..plan.nodes.len())
+    let supervisors: Vec<_> = (0..plan.nodes.len())
         .map(|node| {
-            let keeper = Keeper {
+            let supervisor = NodeSupervisor {
                 plan: Arc::clone(&plan),
                 node,
                 executable: executable.clone(),
@@ -88,7 +88,7 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
                 events: events.clone(),
                 stop: stopping.clone(),
             };
-            tokio::spawn(keeper.run())
+            tokio::spawn(supervisor.run())
         })
         .collect();
     let observer = tokio::spawn(observer::observe(Arc::clone(&plan), events));
@@ -106,27 +106,27 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
                         break Err(failure);
                     }
                 }
-                tell(&describe(&plan, &event));
+                report(&describe(&plan, &event));
             }
         }
     };
     observer.abort();
     systemd::stopping();
     if result.is_ok() {
-        tell("stopping; interrupt again to kill");
+        report("stopping; interrupt again to kill");
     }
     // Nobody reads events from here on. Close the channel, so that no task waits for room in it.
     happened.close();
-    stop.send_replace(Stop::InOrder);
-    let mut ended = std::pin::pin!(future::join_all(keepers));
+    stop.send_replace(Stop::Graceful);
+    let mut ended = std::pin::pin!(future::join_all(supervisors));
     loop {
         tokio::select! {
             _ = &mut ended => break,
-            _ = signals.any() => { stop.send_replace(Stop::AtOnce); }
+            _ = signals.any() => { stop.send_replace(Stop::Immediate); }
         }
     }
     if result.is_ok() {
-        tell("all nodes have stopped");
+        report("all nodes have stopped");
     }
     result
 }
@@ -135,14 +135,14 @@ async fn supervise(plan: Arc<Plan>, is_new: bool, restart: bool) -> Result<(), F
 fn failed_to_start(plan: &Plan, event: &Event) -> Option<(usize, Failure)> {
     let Event::Died { node, reason, by_itself: true, last_lines, .. } = event else { return None };
     let name = &plan.nodes[*node].name;
-    let said = last_lines.last().map(|line| line.strip_prefix("lograft: ").unwrap_or(line));
-    let why = said.map_or_else(|| reason.clone(), str::to_owned);
+    let last_line = last_lines.last().map(|line| line.strip_prefix("lograft: ").unwrap_or(line));
+    let why = last_line.map_or_else(|| reason.clone(), str::to_owned);
     let failure = Failure::new(Code::Error, format!("{name} could not start, so nothing runs: {why}"));
     Some((*node, failure))
 }
 
 /// Prints a line of news. The cluster goes on even if nobody reads it.
-fn tell(text: &str) {
+fn report(text: &str) {
     drop(output::print(&format!("{text}\n")));
 }
 
@@ -150,8 +150,8 @@ fn describe(plan: &Plan, event: &Event) -> String {
     match event {
         Event::Started { node, pid, again } => {
             let node = &plan.nodes[*node];
-            let words = if *again { "runs again" } else { "runs" };
-            format!("{} {words}: pid {pid}, clients {}, peers {}", node.name, node.client(), node.peer())
+            let action = if *again { "runs again" } else { "runs" };
+            format!("{} {action}: pid {pid}, clients {}, peers {}", node.name, node.client(), node.peer())
         }
         Event::Died { node, reason, last_lines, again_in, .. } => {
             let name = &plan.nodes[*node].name;
@@ -167,7 +167,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
             }
             text
         }
-        Event::GoneForGood { node } => {
+        Event::PermanentlyRemoved { node } => {
             let plan::NodePlan { name, log_file, .. } = &plan.nodes[*node];
             format!(
                 "{name} is not started again: it was removed, or its data directory is not the right one; see {}",
@@ -183,7 +183,7 @@ fn describe(plan: &Plan, event: &Event) -> String {
                 data_dir.display()
             )
         }
-        Event::News(line) => line.clone(),
+        Event::Observed(line) => line.clone(),
         Event::Ready => ready_text(plan),
     }
 }

@@ -27,12 +27,12 @@ pub use doctor::DoctorArgs;
 
 use super::args::{ClientArgs, EXIT_CODES, Endpoints, Format, MoveLeaderArgs, StatusArgs};
 
-use super::auth::{AUTH_NOTES, AuthVerb, RoleVerb, TokenVerb, UserVerb};
-use super::cert::{CERT_NOTES, CertVerb};
-use super::keys::KeyVerb;
-use super::lease::{LEASE_NOTES, LeaseVerb};
+use super::auth::{AUTH_NOTES, AuthCommand, RoleCommand, TokenCommand, UserCommand};
+use super::cert::{CERT_NOTES, CertCommand};
+use super::keys::KeyCommand;
+use super::lease::{LEASE_NOTES, LeaseCommand};
 use super::lock::{ELECT_NOTES, ElectArgs, GIVE_UP, LOCK_NOTES, LockArgs};
-use super::member::{MEMBER_NOTES, MemberVerb};
+use super::member::{MEMBER_NOTES, MemberCommand};
 use super::txn::{TXN_NOTES, TxnArgs};
 use super::watch::{WATCH_NOTES, WatchArgs};
 use lograft_config::{CONFIG_FILE_SETTING, Kind, SETTINGS, Setting, env_name};
@@ -108,7 +108,7 @@ pub struct Cli {
     )]
     pub color: ColorChoice,
     #[command(subcommand)]
-    pub verb: Verb,
+    pub subcommand: CliCommand,
 }
 
 /// The definition of the arguments. The flags of the client verbs may also stand before the verb; only the help of
@@ -139,12 +139,12 @@ pub fn parse(
 
 /// Checks that the verb takes the client flags that were given before or after it.
 fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(), clap::Error> {
-    let (mut definition, mut flags, mut verb) = (&*command, matches, Vec::new());
+    let (mut definition, mut flags, mut subcommand) = (&*command, matches, Vec::new());
     while let Some((name, inner)) = flags.subcommand() {
         definition = definition.find_subcommand(name).expect("clap knows the verb that it found");
-        (flags, verb) = (inner, [verb, vec![name]].concat());
+        (flags, subcommand) = (inner, [subcommand, vec![name]].concat());
     }
-    let verb = verb.join(" ");
+    let subcommand = subcommand.join(" ");
     let takes = |flag: &Arg| {
         definition.get_arguments().any(|own| own.get_id() == flag.get_id() && !own.is_hide_set())
     };
@@ -153,7 +153,7 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
         .collect();
     if let Some(flag) = given.iter().find(|flag| !takes(flag)) {
         let flag = flag.get_long().unwrap_or_default();
-        let message = format!("--{flag} is a flag of the client verbs: {verb} does not take it");
+        let message = format!("--{flag} is a flag of the client verbs: {subcommand} does not take it");
         return Err(command.error(ErrorKind::UnknownArgument, message));
     }
     let no_endpoint = given.iter().any(|flag| flag.get_id() == "endpoints")
@@ -166,14 +166,14 @@ fn check_client_flags(command: &mut Command, matches: &ArgMatches) -> Result<(),
 
 /// The verbs.
 #[derive(Debug, Subcommand)]
-pub enum Verb {
+pub enum CliCommand {
     /// Run a node
     #[command(after_help = SERVE_EXAMPLES)]
     Serve(ServeArgs),
     /// Run a cluster on this machine: one process per node, events on stdout
     Cluster(ClusterArgs),
     #[command(flatten)]
-    Key(KeyVerb),
+    Key(KeyCommand),
     /// Carry out several operations at once, if some comparisons hold
     #[command(after_help = format!("{TXN_NOTES}\n\n{EXIT_CODES}"))]
     Txn(TxnArgs),
@@ -182,7 +182,7 @@ pub enum Verb {
     Watch(WatchArgs),
     /// Grant leases, keep them alive, end them
     #[command(subcommand, after_help = format!("{LEASE_NOTES}\n\n{EXIT_CODES}"))]
-    Lease(LeaseVerb),
+    Lease(LeaseCommand),
     /// Run a command while nobody else has the lock
     #[command(after_help = format!("{LOCK_NOTES}\n\n{EXIT_CODES}"))]
     #[command(mut_arg("command_timeout", |flag| flag.help(GIVE_UP)))]
@@ -208,17 +208,17 @@ pub enum Verb {
     MoveLeader(MoveLeaderArgs),
     /// List, add, remove or replace members
     #[command(subcommand, after_help = format!("{MEMBER_NOTES}\n\n{EXIT_CODES}"))]
-    Member(MemberVerb),
+    Member(MemberCommand),
     /// Put a load on the cluster, and print throughput and latencies
     #[command(after_help = format!("{BENCH_NOTES}\n\n{EXIT_CODES}"))]
     Bench(BenchArgs),
     /// Make a node write a database file now; prints its index, keys and size
     #[command(after_help = format!("{SNAPSHOT_NOTES}\n\n{EXIT_CODES}"))]
-    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
     Snapshot(ClientArgs),
     /// Take a backup of the whole cluster from a node
     #[command(after_help = format!("{BACKUP_NOTES}\n\n{EXIT_CODES}"))]
-    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_PATIENCE)))]
+    #[command(mut_arg("command_timeout", |flag| flag.default_value(LONG_TIMEOUT)))]
     Backup(BackupArgs),
     /// Make the data directory of a node of a new cluster from a backup
     #[command(after_help = format!("{RESTORE_NOTES}\n\n{EXIT_CODES}"))]
@@ -228,19 +228,19 @@ pub enum Verb {
     Verify(VerifyArgs),
     /// Check rights, or stop that, and print all roles and users
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Auth(AuthVerb),
+    Auth(AuthCommand),
     /// Add or remove roles, which say what their users may do
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Role(RoleVerb),
+    Role(RoleCommand),
     /// Add or remove users
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    User(UserVerb),
+    User(UserCommand),
     /// Make or remove tokens, which name a user
     #[command(subcommand, after_help = format!("{AUTH_NOTES}\n\n{EXIT_CODES}"))]
-    Token(TokenVerb),
+    Token(TokenCommand),
     /// Make keys and certificates for TLS
     #[command(subcommand, after_help = format!("{CERT_NOTES}\n\n{EXIT_CODES}"))]
-    Cert(CertVerb),
+    Cert(CertCommand),
     /// Print the log of a stopped node as JSON, one entry per line
     #[command(after_help = EXIT_CODES)]
     Log(LogArgs),
@@ -256,7 +256,7 @@ pub enum Verb {
 }
 
 /// How long a node may take to write a database file. Only on a very slow disk does it need that long.
-const LONG_PATIENCE: &str = "10m";
+const LONG_TIMEOUT: &str = "10m";
 
 const SNAPSHOT_NOTES: &str = "\
 The first endpoint that responds writes the file. It holds everything that this node has applied. --command-timeout
@@ -285,7 +285,7 @@ pub struct CompletionArgs {
 #[derive(Debug, Args)]
 pub struct ManArgs {
     /// The verb to document, such as "serve" or "member add"; absent: the program
-    pub verb: Vec<String>,
+    pub subcommand: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -413,13 +413,15 @@ mod tests {
     }
 
     #[test]
-    fn the_help_lists_the_verbs_for_keys_among_the_others() {
+    fn the_help_lists_the_key_subcommands_among_the_others() {
         let help = command().render_long_help().to_string();
         assert!(help.starts_with("A Raft-replicated key-value node"), "{help}");
         let lines = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-        let verbs: Vec<_> = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
-        let verbs: Vec<_> = verbs.into_iter().filter(|verb| !verb.is_empty()).take(4).collect();
-        assert_eq!(verbs, ["serve", "cluster", "get", "set"]);
+        let subcommands: Vec<_> =
+            lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).collect();
+        let subcommands: Vec<_> =
+            subcommands.into_iter().filter(|subcommand| !subcommand.is_empty()).take(4).collect();
+        assert_eq!(subcommands, ["serve", "cluster", "get", "set"]);
     }
 
     fn read(arguments: &[&str]) -> Result<Cli, clap::Error> {
@@ -427,19 +429,21 @@ mod tests {
     }
 
     fn endpoints(cli: Cli) -> Vec<String> {
-        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
+        let CliCommand::Key(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
         args.client.endpoints.urls().iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn the_flags_of_the_client_verbs_may_come_before_the_verb() {
+    fn client_flags_may_come_before_the_subcommand() {
         let cli = read(&["--endpoints", "a:1", "-w", "json", "--command-timeout", "7s", "get", "k"]).unwrap();
-        let Verb::Key(KeyVerb::Get(args)) = &cli.verb else { panic!("a get") };
-        assert_eq!((args.client.write_out, args.client.patience()), (Format::Json, Duration::from_secs(7)));
+        let CliCommand::Key(KeyCommand::Get(args)) = &cli.subcommand else { panic!("a get") };
+        assert_eq!((args.client.write_out, args.client.timeout()), (Format::Json, Duration::from_secs(7)));
         assert_eq!(endpoints(cli), ["http://a:1"]);
         assert_eq!(endpoints(read(&["get", "k", "--endpoints", "b:2"]).unwrap()), ["http://b:2"]);
-        for verb in [&["serve"][..], &["cluster"], &["config"], &["log", "d"], &["version"]] {
-            for flags in [[&["--endpoints", "a:1"][..], verb].concat(), [verb, &["-w", "json"]].concat()] {
+        for subcommand in [&["serve"][..], &["cluster"], &["config"], &["log", "d"], &["version"]] {
+            for flags in
+                [[&["--endpoints", "a:1"][..], subcommand].concat(), [subcommand, &["-w", "json"]].concat()]
+            {
                 let refused = read(&flags).unwrap_err().to_string();
                 assert!(refused.contains("is a flag of the client verbs"), "{flags:?}: {refused}");
             }
@@ -447,9 +451,11 @@ mod tests {
     }
 
     #[test]
-    fn the_verbs_of_member_take_the_flags_of_the_client_verbs_anywhere() {
+    fn member_subcommands_take_client_flags_anywhere() {
         let text = |arguments: &[&str]| {
-            let Verb::Member(args) = read(arguments).unwrap().verb else { panic!("not of members") };
+            let CliCommand::Member(args) = read(arguments).unwrap().subcommand else {
+                panic!("not of members")
+            };
             let client = args.client();
             let endpoints: Vec<_> = client.endpoints.urls().iter().map(ToString::to_string).collect();
             (endpoints.join(","), client.write_out)
@@ -489,10 +495,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_take_longer_to_write_a_file_than_to_answer() {
-        let timeout = |arguments: &[&str]| match read(arguments).unwrap().verb {
-            Verb::Snapshot(args) => args.patience().as_secs(),
-            Verb::Backup(args) => args.client.patience().as_secs(),
+    fn snapshot_and_backup_have_a_longer_default_timeout() {
+        let timeout = |arguments: &[&str]| match read(arguments).unwrap().subcommand {
+            CliCommand::Snapshot(args) => args.timeout().as_secs(),
+            CliCommand::Backup(args) => args.client.timeout().as_secs(),
             other => panic!("{other:?}"),
         };
         assert_eq!(timeout(&["snapshot"]), 600);
@@ -502,9 +508,9 @@ mod tests {
     }
 
     #[test]
-    fn verbs_have_the_names_that_others_use_and_help_takes_a_verb() {
-        assert!(matches!(read(&["put", "k", "v"]).unwrap().verb, Verb::Key(KeyVerb::Set(_))));
-        assert!(matches!(read(&["rm", "k"]).unwrap().verb, Verb::Key(KeyVerb::Del(_))));
+    fn subcommands_have_common_aliases_and_help_takes_a_subcommand() {
+        assert!(matches!(read(&["put", "k", "v"]).unwrap().subcommand, CliCommand::Key(KeyCommand::Set(_))));
+        assert!(matches!(read(&["rm", "k"]).unwrap().subcommand, CliCommand::Key(KeyCommand::Del(_))));
         let help = read(&["help", "serve"]).unwrap_err();
         assert!(help.kind() == ErrorKind::DisplayHelp && help.to_string().contains("--data-dir"), "{help}");
     }
@@ -512,36 +518,36 @@ mod tests {
     #[test]
     fn a_value_may_begin_with_a_dash_after_two_of_them() {
         let cli = Cli::try_parse_from(["lograft", "set", "answer", "--", "-42"]).unwrap();
-        let Verb::Key(KeyVerb::Set(args)) = cli.verb else { panic!("a set") };
+        let CliCommand::Key(KeyCommand::Set(args)) = cli.subcommand else { panic!("a set") };
         assert_eq!(args.value.as_deref(), Some(OsStr::new("-42")));
     }
 
     #[test]
     fn endpoints_are_a_list() {
         let cli = Cli::try_parse_from(["lograft", "get", "k", "--endpoints", "a:1,http://b:2"]).unwrap();
-        let Verb::Key(KeyVerb::Get(args)) = cli.verb else { panic!("a get") };
+        let CliCommand::Key(KeyCommand::Get(args)) = cli.subcommand else { panic!("a get") };
         let shown: Vec<String> = args.client.endpoints.urls().iter().map(ToString::to_string).collect();
         assert_eq!(shown, ["http://a:1", "http://b:2"]);
     }
 
     #[test]
-    fn the_guide_tells_each_limit_with_its_default() {
+    fn the_guide_documents_each_limit_with_its_default() {
         let guide = include_str!("../../docs/GUIDE.md");
         let flags: Vec<&str> = guide.lines().filter_map(|line| line.strip_prefix("| `--")).collect();
-        let told: Vec<(&str, Option<&str>)> =
+        let documented: Vec<(&str, Option<&str>)> =
             flags.iter().map(|row| (row.split('`').next().unwrap_or(row), row.split(" | ").nth(1))).collect();
         let settings = SETTINGS.iter().filter(|setting| ["Limits", "Timing"].contains(&setting.group));
         let settings: Vec<_> = settings.map(|setting| (setting.name, setting.default)).collect();
         for setting in &settings {
-            assert!(told.contains(setting), "the guide has no row for {setting:?}: {told:?}");
+            assert!(documented.contains(setting), "the guide has no row for {setting:?}: {documented:?}");
         }
-        assert_eq!(told.len(), settings.len(), "a row of the guide has no setting: {told:?}");
+        assert_eq!(documented.len(), settings.len(), "a row of the guide has no setting: {documented:?}");
     }
 
     #[test]
-    fn serve_keeps_only_what_was_said() {
+    fn serve_keeps_only_explicit_flags() {
         let cli = Cli::try_parse_from(["lograft", "serve", "--max-key-bytes", "7"]).unwrap();
-        let Verb::Serve(args) = cli.verb else { panic!("a serve") };
+        let CliCommand::Serve(args) = cli.subcommand else { panic!("a serve") };
         assert_eq!(args.flags, [("max-key-bytes".to_owned(), "7".to_owned())]);
         assert!(!args.exit_on_stdin_eof);
     }

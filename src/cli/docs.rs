@@ -16,11 +16,11 @@ pub fn completions(shell: Shell) -> Result<(), Failure> {
 }
 
 /// Prints the manual page of the program, of a verb, or of a verb of a verb.
-pub fn man(verb: &[String]) -> Result<(), Failure> {
+pub fn man(subcommand: &[String]) -> Result<(), Failure> {
     let mut command = Cli::command();
     command.build();
-    for name in verb {
-        command = of_verb(&command, name)?;
+    for name in subcommand {
+        command = find_subcommand(&command, name)?;
     }
     let mut page = Vec::new();
     let rendered = Man::new(command).source(concat!("lograft ", env!("CARGO_PKG_VERSION"))).render(&mut page);
@@ -28,12 +28,14 @@ pub fn man(verb: &[String]) -> Result<(), Failure> {
     output::print_bytes(&page)
 }
 
-fn of_verb(program: &Command, name: &str) -> Result<Command, Failure> {
-    let verb = program
+fn find_subcommand(program: &Command, name: &str) -> Result<Command, Failure> {
+    let subcommand = program
         .get_subcommands()
-        .find(|verb| verb.get_name() == name || verb.get_all_aliases().any(|alias| alias == name))
+        .find(|subcommand| {
+            subcommand.get_name() == name || subcommand.get_all_aliases().any(|alias| alias == name)
+        })
         .cloned();
-    verb.ok_or_else(|| {
+    subcommand.ok_or_else(|| {
         let names: Vec<&str> = program.get_subcommands().map(Command::get_name).collect();
         let message = format!("there is no verb {name:?}: the verbs are {}", names.join(", "));
         Failure::new(Code::BadArguments, message)

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::cli::args::{ClientArgs, Format, check_symlinks};
 use crate::cli::command_line::DoctorArgs;
-use crate::cli::verbs::{self, connect_to};
+use crate::cli::subcommands::{self, connect_to};
 
 use super::exit::{Code, Failure};
 use super::{output, render};
@@ -33,7 +33,7 @@ type Statuses = Vec<(String, Result<v1::StatusResponse, diagnosis::Error>)>;
 const FEW_DESCRIPTORS: u64 = 4096;
 
 /// A node needs so much disk at least, and [`STATES`] times its state: `docs/OPERATIONS.md` says so, too.
-const LEAST_DISK_BYTES: u64 = 1_000_000_000;
+const MIN_DISK_BYTES: u64 = 1_000_000_000;
 const STATES: u64 = 7;
 
 /// How long to wait for the end of an election, which would look like a fault.
@@ -49,22 +49,23 @@ const FLUSHES: usize = 200;
 
 /// Looks at everything, and prints the worst first.
 pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
-    let (given, answers, mut findings) = match verbs::run(ask_everybody(&args.client), "interrupted") {
-        Ok((given, answers)) => (given, answers, Vec::new()),
-        Err(failure) if failure.code == Code::Interrupted => return Err(failure),
-        Err(failure) => (0, Vec::new(), vec![Finding::wrong(failure.message)]),
-    };
+    let (given, answers, mut findings) =
+        match subcommands::run(query_all_members(&args.client), "interrupted") {
+            Ok((given, answers)) => (given, answers, Vec::new()),
+            Err(failure) if failure.code == Code::Interrupted => return Err(failure),
+            Err(failure) => (0, Vec::new(), vec![Finding::wrong(failure.message)]),
+        };
     let asked = asked(given, &answers);
     findings.extend(diagnosis::diagnose(&asked));
     let mut picture = String::new();
     if let Some(Err(failure)) = args.data_dir.as_deref().map(check_symlinks) {
         findings.push(Finding::wrong(failure.message));
     } else if let Some(dir) = &args.data_dir {
-        findings.extend(of_directory(dir, &asked));
-        findings.extend(of_host(dir));
+        findings.extend(check_directory(dir, &asked));
+        findings.extend(check_host(dir));
         match flushes(dir) {
             Ok(times) => {
-                findings.push(of_flushes(&times));
+                findings.push(check_flushes(&times));
                 picture = draw(&times);
             }
             Err(error) => {
@@ -87,14 +88,14 @@ pub(super) fn run(args: &DoctorArgs) -> Result<(), Failure> {
 
 /// Asks the endpoints that were given, and then all members that they know. Returns how many of the answers, the first
 /// ones, are of endpoints that were given.
-async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Statuses), Failure> {
+async fn query_all_members(args: &ClientArgs) -> Result<(usize, Statuses), Failure> {
     let given: BTreeSet<String> = args.endpoints.urls().iter().map(HttpUrl::endpoint).collect();
     let mut endpoints: Vec<String> = given.iter().cloned().collect();
     let mut answers = Vec::new();
     let mut elections = 0;
     loop {
         answers = match connect_to(endpoints.clone(), args) {
-            Ok(client) => verbs::for_diagnosis(&client.statuses_with_others().await),
+            Ok(client) => subcommands::for_diagnosis(&client.statuses_with_others().await),
             // What the members give to their clients may need files that are only here if one was named.
             Err(_) if !answers.is_empty() => break,
             Err(failure) => return Err(failure),
@@ -115,26 +116,26 @@ async fn ask_everybody(args: &ClientArgs) -> Result<(usize, Statuses), Failure> 
 
 fn asked(given: usize, answers: &Statuses) -> Vec<Inquiry<'_>> {
     let asked = Inquiry::named(answers).into_iter().enumerate();
-    asked.map(|(place, asked)| Inquiry { is_named: place < given, ..asked }).collect()
+    asked.map(|(index, asked)| Inquiry { is_named: index < given, ..asked }).collect()
 }
 
-fn of_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
+fn check_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let shown = dir.display();
     let mut findings = match verify(dir) {
         Ok(found) => {
             let whole = match found.count() {
                 (parts, 0) => Finding::ok(format!("{shown} is whole: {parts} parts")),
-                (parts, damaged) => Finding::wrong(format!(
-                    "{damaged} of {parts} parts of {shown} are damaged: `lograft verify {shown}` says where; keep the directory, \
+                (parts, corrupt) => Finding::wrong(format!(
+                    "{corrupt} of {parts} parts of {shown} are damaged: `lograft verify {shown}` says where; keep the directory, \
                      and let a new one take its place: `lograft member replace NAME` if the other members are a majority, and \
                      otherwise `lograft restore` with a backup{}",
-                    diagnosis::see(diagnosis::LOG_DAMAGED)
+                    diagnosis::see(diagnosis::LOG_CORRUPT)
                 )),
             };
             let known = found.meta.filter(|_| found.refusal.is_none()).and_then(|meta| {
                 let (cluster, node, added) =
                     (meta.cluster_id.get(), meta.node_id.get(), meta.added_index.get());
-                diagnosis::of_directory(asked, &shown.to_string(), cluster, node, meta.incarnation, added)
+                diagnosis::check_data_dir(asked, &shown.to_string(), cluster, node, meta.incarnation, added)
             });
             let refusal = found.refusal.map(|error| Finding::wrong(error.to_string()));
             [whole].into_iter().chain(refusal).chain(known).collect()
@@ -151,16 +152,16 @@ fn of_directory(dir: &Path, asked: &[Inquiry<'_>]) -> Vec<Finding> {
     findings
 }
 
-fn of_host(dir: &Path) -> Vec<Finding> {
+fn check_host(dir: &Path) -> Vec<Finding> {
     let descriptors = match raise_descriptor_limit() {
-        Ok(most) if most < FEW_DESCRIPTORS => Finding::warning(format!(
-            "a node started here may open {most} files: raise `ulimit -Hn` to {FEW_DESCRIPTORS} or more"
+        Ok(limit) if limit < FEW_DESCRIPTORS => Finding::warning(format!(
+            "a node started here may open {limit} files: raise `ulimit -Hn` to {FEW_DESCRIPTORS} or more"
         )),
-        Ok(most) => Finding::ok(format!("a node started here may open {most} files")),
+        Ok(limit) => Finding::ok(format!("a node started here may open {limit} files")),
         Err(error) => Finding::warning(format!("the limit on open files is unknown: {error}")),
     };
     let (own, state) = sizes(dir);
-    let needed = LEAST_DISK_BYTES.max(STATES * state);
+    let needed = MIN_DISK_BYTES.max(STATES * state);
     let space = match HostOs.free_bytes(dir) {
         Ok(free) if free + own < needed => Finding::warning(format!(
             "the disk has {} MB left, and the node uses {} MB: give it {} MB in all, seven times its state and at least 1 GB{}",
@@ -207,7 +208,7 @@ fn flushes(dir: &Path) -> std::io::Result<Histogram<u64>> {
     measured.and(removed).map(|()| times)
 }
 
-fn of_flushes(times: &Histogram<u64>) -> Finding {
+fn check_flushes(times: &Histogram<u64>) -> Finding {
     let p99 = Duration::from_micros(times.value_at_quantile(0.99));
     if p99 > SLOW_FLUSH {
         Finding::warning(format!("flushes take up to {p99:?}: every write waits for them; use a faster disk"))
@@ -218,10 +219,10 @@ fn of_flushes(times: &Histogram<u64>) -> Finding {
 
 /// The distribution of the times, each row twice as long as the one before.
 fn draw(times: &Histogram<u64>) -> String {
-    let most = times.max().max(100);
+    let max_us = times.max().max(100);
     let mut rows = vec![];
     let (mut from, mut to) = (0, 100);
-    while from < most {
+    while from < max_us {
         let count = times.count_between(from, to - 1);
         let bar = "#".repeat(usize::try_from(count * 50 / times.len().max(1)).unwrap_or(0));
         rows.push(format!("{:>10}  {bar} {count}\n", format!("< {:?}", Duration::from_micros(to))));

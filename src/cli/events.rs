@@ -65,9 +65,9 @@ impl EventReporter {
             }
             let full = seen.as_ref().is_some_and(|seen| seen.disk_full);
             if full != std::mem::replace(&mut self.disk_full[node], full) {
-                let words =
+                let message =
                     if full { "the disk is full: writes are refused" } else { "the disk has room again" };
-                lines.push(format!("{name}: {words}"));
+                lines.push(format!("{name}: {message}"));
             }
         }
         lines.extend(self.observe_leader(seen));
@@ -107,7 +107,7 @@ impl EventReporter {
 mod tests {
     use super::*;
 
-    fn news() -> EventReporter {
+    fn reporter() -> EventReporter {
         EventReporter::new(["n1", "n2", "n3"].map(str::to_owned).to_vec())
     }
 
@@ -120,43 +120,43 @@ mod tests {
     }
 
     #[test]
-    fn nodes_come_up_and_a_leader_is_elected_each_told_once() {
-        let mut news = news();
-        assert_eq!(news.observe(&[None, None, None]), Vec::<String>::new());
-        assert_eq!(news.observe(&[follower(0, None), None, None]), ["n1 is up"]);
+    fn node_starts_and_elections_are_each_reported_once() {
+        let mut reporter = reporter();
+        assert_eq!(reporter.observe(&[None, None, None]), Vec::<String>::new());
+        assert_eq!(reporter.observe(&[follower(0, None), None, None]), ["n1 is up"]);
         let seen = [follower(1, Some("n2")), leader(1, "n2"), follower(1, Some("n2"))];
-        assert_eq!(news.observe(&seen), ["n2 is up", "n3 is up", "n2 leads (term 1)"]);
-        assert!(news.has_leader());
-        assert_eq!(news.observe(&seen), Vec::<String>::new());
+        assert_eq!(reporter.observe(&seen), ["n2 is up", "n3 is up", "n2 leads (term 1)"]);
+        assert!(reporter.has_leader());
+        assert_eq!(reporter.observe(&seen), Vec::<String>::new());
     }
 
     #[test]
-    fn a_leader_that_dies_is_missed_and_the_next_one_is_told() {
-        let mut news = news();
-        news.observe(&[leader(1, "n1"), follower(1, Some("n1")), follower(1, Some("n1"))]);
+    fn a_lost_leader_and_its_successor_are_reported() {
+        let mut reporter = reporter();
+        reporter.observe(&[leader(1, "n1"), follower(1, Some("n1")), follower(1, Some("n1"))]);
         let seen = [None, follower(1, None), follower(1, None)];
-        assert_eq!(news.observe(&seen), ["n1 is down: it does not answer", "no leader is known"]);
-        assert!(!news.has_leader());
-        assert_eq!(news.observe(&seen), Vec::<String>::new());
+        assert_eq!(reporter.observe(&seen), ["n1 is down: it does not answer", "no leader is known"]);
+        assert!(!reporter.has_leader());
+        assert_eq!(reporter.observe(&seen), Vec::<String>::new());
         let seen = [None, follower(2, Some("n3")), leader(2, "n3")];
-        assert_eq!(news.observe(&seen), ["n3 leads (term 2)"]);
+        assert_eq!(reporter.observe(&seen), ["n3 leads (term 2)"]);
     }
 
     #[test]
     fn a_leader_of_an_earlier_term_does_not_count() {
-        let mut news = news();
-        news.observe(&[leader(1, "n1"), follower(1, Some("n1")), follower(1, Some("n1"))]);
+        let mut reporter = reporter();
+        reporter.observe(&[leader(1, "n1"), follower(1, Some("n1")), follower(1, Some("n1"))]);
         let seen = [leader(1, "n1"), leader(2, "n2"), follower(2, Some("n2"))];
-        assert_eq!(news.observe(&seen), ["n2 leads (term 2)"]);
+        assert_eq!(reporter.observe(&seen), ["n2 leads (term 2)"]);
     }
 
     #[test]
-    fn a_full_disk_is_told_when_it_comes_and_when_it_goes() {
-        let mut news = news();
+    fn a_full_disk_and_its_recovery_are_reported() {
+        let mut reporter = reporter();
         let mut full = leader(1, "n1");
-        news.observe(&[full.clone(), None, None]);
+        reporter.observe(&[full.clone(), None, None]);
         full.as_mut().unwrap().disk_full = true;
-        assert_eq!(news.observe(&[full, None, None]), ["n1: the disk is full: writes are refused"]);
-        assert_eq!(news.observe(&[leader(1, "n1"), None, None]), ["n1: the disk has room again"]);
+        assert_eq!(reporter.observe(&[full, None, None]), ["n1: the disk is full: writes are refused"]);
+        assert_eq!(reporter.observe(&[leader(1, "n1"), None, None]), ["n1: the disk has room again"]);
     }
 }

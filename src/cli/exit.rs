@@ -25,9 +25,9 @@ pub enum Code {
     Interrupted = 5,
     /// `serve`: no start with this data directory helps. Its node was removed, it is an older copy, or it has taken the place
     /// of the original while the node ran.
-    GoneForGood = 6,
+    PermanentlyRemoved = 6,
     /// `lock` or `elect`: others were first for as long as it was to wait.
-    NotItsTurn = 7,
+    NotAcquired = 7,
     /// The command line, the environment or the configuration file is wrong.
     BadArguments = 128,
 }
@@ -50,7 +50,7 @@ impl Failure {
     /// Prints one line on stderr.
     pub fn report(&self) -> ExitCode {
         if !self.message.is_empty() {
-            say(&self.message);
+            print_stderr(&self.message);
         }
         ExitCode::from(self.code as u8)
     }
@@ -94,18 +94,18 @@ pub fn cannot_start(error: std::io::Error) -> Failure {
 
 /// The error and its causes, without repeating any: some errors have their cause in the middle of a sentence.
 fn with_causes(error: &anyhow::Error) -> String {
-    let mut said = error.to_string();
+    let mut text = error.to_string();
     for cause in error.chain().skip(1).map(ToString::to_string) {
-        if !said.contains(&cause) {
-            said.push_str(": ");
-            said.push_str(&cause);
+        if !text.contains(&cause) {
+            text.push_str(": ");
+            text.push_str(&cause);
         }
     }
-    said
+    text
 }
 
 /// Prints one line on stderr. If that fails there is nobody to tell.
-pub fn say(message: &str) {
+pub fn print_stderr(message: &str) {
     // A server's message may contain stored keys, so escape control characters.
     let line = visible(&message.replace(['\n', '\r'], " "), "");
     drop(writeln!(std::io::stderr(), "lograft: {line}"));
@@ -128,17 +128,17 @@ pub fn bad_arguments(error: &clap::Error) -> ExitCode {
 
 /// Clap writes a paragraph, tips, usage and a pointer to the help; this keeps the first two in one line.
 pub fn one_line(rendered: &str) -> String {
-    let mut said = Vec::new();
+    let mut text = Vec::new();
     for line in rendered.lines().map(str::trim) {
         if line.starts_with("Usage:") || line.starts_with("For more information") {
             break;
         }
         let line = line.strip_prefix("error: ").or_else(|| line.strip_prefix("tip: ")).unwrap_or(line);
         if !line.is_empty() {
-            said.push(line);
+            text.push(line);
         }
     }
-    format!("{} (see --help)", said.join("; "))
+    format!("{} (see --help)", text.join("; "))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use clap::error::ErrorKind;
 
 use super::exit::one_line;
 use crate::cli::args::ClientArgs;
-use crate::cli::command_line::{self, ClusterArgs, ServeArgs, Verb};
+use crate::cli::command_line::{self, CliCommand, ClusterArgs, ServeArgs};
 use lograft_config::{HttpUrl, Layers, ServerConfig};
 
 /// Any arguments, each ended by a zero byte, as `/proc` shows those of a process.
@@ -25,33 +25,33 @@ pub fn arguments(bytes: &[u8]) -> &'static str {
                 return "help";
             }
             Err(error) => {
-                let said = one_line(&error.render().to_string());
-                assert!(!said.contains('\n'), "one line: {said:?}");
+                let text = one_line(&error.render().to_string());
+                assert!(!text.contains('\n'), "one line: {text:?}");
                 return "refused";
             }
         };
-    match cli.verb {
-        Verb::Serve(args) | Verb::Config(args) => serve(&args),
-        Verb::Cluster(args) => cluster(&args),
-        Verb::Key(verb) => client(verb.client()),
-        Verb::Status(args) | Verb::Health(args) => client(&args.client),
-        Verb::Top(args) | Verb::Snapshot(args) => client(&args),
-        Verb::Bench(args) => {
+    match cli.subcommand {
+        CliCommand::Serve(args) | CliCommand::Config(args) => serve(&args),
+        CliCommand::Cluster(args) => cluster(&args),
+        CliCommand::Key(subcommand) => client(subcommand.client()),
+        CliCommand::Status(args) | CliCommand::Health(args) => client(&args.client),
+        CliCommand::Top(args) | CliCommand::Snapshot(args) => client(&args),
+        CliCommand::Bench(args) => {
             super::bench::check_plan(&args);
             client(&args.client)
         }
-        Verb::Member(verb) => client(verb.client()),
-        Verb::MoveLeader(args) => client(&args.client),
-        Verb::Txn(args) => client(&args.client),
-        Verb::Watch(args) => client(&args.client),
-        Verb::Lease(verb) => client(verb.client()),
-        Verb::Lock(args) => client(&args.client),
-        Verb::Elect(args) => client(&args.client),
-        Verb::Backup(args) => client(&args.client),
-        Verb::Restore(args) => settings(&args.settings.flags),
-        Verb::Auth(_) | Verb::Role(_) | Verb::User(_) | Verb::Token(_) => "auth",
-        Verb::Log(_) | Verb::Verify(_) | Verb::Cert(_) | Verb::Doctor(_) => "log",
-        Verb::Completions(_) | Verb::Man(_) | Verb::Version => "help",
+        CliCommand::Member(subcommand) => client(subcommand.client()),
+        CliCommand::MoveLeader(args) => client(&args.client),
+        CliCommand::Txn(args) => client(&args.client),
+        CliCommand::Watch(args) => client(&args.client),
+        CliCommand::Lease(subcommand) => client(subcommand.client()),
+        CliCommand::Lock(args) => client(&args.client),
+        CliCommand::Elect(args) => client(&args.client),
+        CliCommand::Backup(args) => client(&args.client),
+        CliCommand::Restore(args) => settings(&args.settings.flags),
+        CliCommand::Auth(_) | CliCommand::Role(_) | CliCommand::User(_) | CliCommand::Token(_) => "auth",
+        CliCommand::Log(_) | CliCommand::Verify(_) | CliCommand::Cert(_) | CliCommand::Doctor(_) => "log",
+        CliCommand::Completions(_) | CliCommand::Man(_) | CliCommand::Version => "help",
     }
 }
 
@@ -81,6 +81,6 @@ fn client(args: &ClientArgs) -> &'static str {
         assert_eq!(HttpUrl::parse_endpoint(&endpoint.to_string()).as_ref(), Ok(endpoint));
     }
     let waits = Duration::from_millis(1)..=Duration::from_secs(86_400);
-    assert!(waits.contains(&args.patience()) && waits.contains(&args.dial_timeout));
+    assert!(waits.contains(&args.timeout()) && waits.contains(&args.dial_timeout));
     "client"
 }

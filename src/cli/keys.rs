@@ -9,15 +9,15 @@ use clap::builder::{NonEmptyStringValueParser, OsStringValueParser, TypedValuePa
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::args::{ClientArgs, EXIT_CODES, Format};
-use super::exit::{Code, Failure, say};
-use super::verbs::{INTERRUPTED_WRITE, client, input, run};
+use super::exit::{Code, Failure, print_stderr};
+use super::subcommands::{INTERRUPTED_WRITE, client, input, run};
 use super::{output, render};
 use lograft_client::v1::list_request::Sort;
 use lograft_client::{Error, v1};
 
 /// The verbs for keys. On the command line they stand among the others.
 #[derive(Debug, Subcommand)]
-pub enum KeyVerb {
+pub enum KeyCommand {
     /// Read a key: prints the key, then the value; nothing if the key does not exist
     #[command(after_help = EXIT_CODES)]
     Get(GetArgs),
@@ -32,7 +32,7 @@ pub enum KeyVerb {
     List(ListArgs),
 }
 
-impl KeyVerb {
+impl KeyCommand {
     /// Runs the verb.
     pub fn run(&self) -> Result<(), Failure> {
         match self {
@@ -218,7 +218,7 @@ impl From<SortBy> for Sort {
 }
 
 /// How many keys to delete at a time. A server deletes twice as many, and others may add some meanwhile.
-const AT_ONCE: u32 = 50_000;
+const DELETE_BATCH_KEYS: u32 = 50_000;
 
 /// A page size that every server allows: its limit is far higher.
 const SMALL_PAGE: u64 = 100;
@@ -289,7 +289,7 @@ fn del(args: &DelArgs) -> Result<(), Failure> {
         let request = v1::DeleteRangeRequest {
             prefix_bytes,
             prev_kv: args.prev_kv,
-            limit: AT_ONCE,
+            limit: DELETE_BATCH_KEYS,
             ..Default::default()
         };
         let answer = run(
@@ -298,12 +298,12 @@ fn del(args: &DelArgs) -> Result<(), Failure> {
                 let mut is_unsure = false;
                 while whole.more {
                     if whole.deleted > 0 {
-                        say(&format!("deleted {} keys; there are more", whole.deleted));
+                        print_stderr(&format!("deleted {} keys; there are more", whole.deleted));
                     }
                     let part = match client.delete_range(request.clone()).await {
                         // What is gone cannot be deleted again.
                         Err(Error::UnknownOutcome(why)) if !is_unsure => {
-                            say(&format!(
+                            print_stderr(&format!(
                                 "{why}; deleting what is left: more keys may be gone than are counted"
                             ));
                             is_unsure = true;
@@ -351,9 +351,9 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
                 let mut page = client.list(request).await?;
                 let last = page.kvs.last().map(|kv| Bytes::copy_from_slice(kv.raw_key()));
                 if args.limit > 0 {
-                    let room = usize::try_from(left).unwrap_or(usize::MAX);
-                    page.more |= page.kvs.len() > room;
-                    page.kvs.truncate(room);
+                    let remaining = usize::try_from(left).unwrap_or(usize::MAX);
+                    page.more |= page.kvs.len() > remaining;
+                    page.kvs.truncate(remaining);
                     left -= page.kvs.len() as u64;
                 }
                 // What has changed since the first page may be missing: a watch from its revision on tells it.
@@ -390,7 +390,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
             )?;
             if changed {
                 let revision = whole_revision.map_or(0, |header| header.revision);
-                say(&format!(
+                print_stderr(&format!(
                     "keys changed meanwhile: the list is whole as of revision {revision}, and may have later changes"
                 ));
             }

@@ -7,8 +7,8 @@ use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 
 use super::args::{ClientArgs, Format};
-use super::exit::{Code, Failure, say};
-use super::verbs::{INTERRUPTED_WRITE, client, over, run};
+use super::exit::{Code, Failure, print_stderr};
+use super::subcommands::{INTERRUPTED_WRITE, client, run, sleep_or_pend};
 use super::{output, render};
 use lograft_client::Client;
 use lograft_client::v1;
@@ -28,7 +28,7 @@ A lease lives on while the cluster changes its leader. Who keeps it alive is tol
 const RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
-pub enum LeaseVerb {
+pub enum LeaseCommand {
     /// Make a lease; prints its id
     Grant {
         /// How long it lives without a keep-alive, such as 10s
@@ -77,7 +77,7 @@ pub enum LeaseVerb {
     },
 }
 
-impl LeaseVerb {
+impl LeaseCommand {
     pub const fn client(&self) -> &ClientArgs {
         match self {
             Self::Grant { client, .. }
@@ -94,26 +94,26 @@ pub fn ttl(text: &str) -> Result<Duration, String> {
     parse_duration(text, Duration::from_millis(1)..=Duration::from_secs(9_000_000_000))
 }
 
-pub fn run_verb(verb: &LeaseVerb) -> Result<(), Failure> {
-    let of = verb.client();
-    let client = client(of)?;
-    match verb {
-        LeaseVerb::Grant { ttl, id, name, .. } => {
+pub fn run_subcommand(subcommand: &LeaseCommand) -> Result<(), Failure> {
+    let args = subcommand.client();
+    let client = client(args)?;
+    match subcommand {
+        LeaseCommand::Grant { ttl, id, name, .. } => {
             let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
             let grant = v1::GrantRequest { ttl_ms, id: *id, name: name.clone() };
             let granted = run(async { Ok(client.grant(grant).await?) }, INTERRUPTED_WRITE)?;
-            output::print(&render::lease::granted(of.write_out, granted))
+            output::print(&render::lease::granted(args.write_out, granted))
         }
-        LeaseVerb::Revoke { id, .. } => {
+        LeaseCommand::Revoke { id, .. } => {
             let revoked = run(async { Ok(client.revoke(*id).await?) }, INTERRUPTED_WRITE)?;
-            output::print(&render::lease::revoked(of.write_out, revoked))
+            output::print(&render::lease::revoked(args.write_out, revoked))
         }
-        LeaseVerb::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, of.write_out),
-        LeaseVerb::Ttl { id, keys, .. } => {
+        LeaseCommand::KeepAlive { id, once, .. } => keep_alive(&client, *id, *once, args.write_out),
+        LeaseCommand::Ttl { id, keys, .. } => {
             let time = run(time_to_live(&client, *id, *keys), "interrupted")?;
-            output::print_stored(of.write_out, &render::lease::time_to_live(of.write_out, time))
+            output::print_stored(args.write_out, &render::lease::time_to_live(args.write_out, time))
         }
-        LeaseVerb::List { .. } => list(&client, of.write_out),
+        LeaseCommand::List { .. } => list(&client, args.write_out),
     }
 }
 
@@ -137,7 +137,7 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                 let sent = Instant::now();
                 let kept = tokio::select! {
                     biased;
-                    () = over(until.map(|until| until.saturating_duration_since(sent))) => {
+                    () = sleep_or_pend(until.map(|until| until.saturating_duration_since(sent))) => {
                         let why = format!("lease {id} was not kept alive in time: it may have ended");
                         return Err(Failure::new(Code::Error, why));
                     }
@@ -145,9 +145,10 @@ fn keep_alive(client: &Client, id: u64, once: bool, format: Format) -> Result<()
                 };
                 let kept = match kept {
                     Err(error)
-                        if error.may_pass() && until.is_some_and(|until| Instant::now() + RETRY < until) =>
+                        if error.is_transient()
+                            && until.is_some_and(|until| Instant::now() + RETRY < until) =>
                     {
-                        say(&format!("{error}; trying again"));
+                        print_stderr(&format!("{error}; trying again"));
                         sleep(RETRY).await;
                         continue;
                     }

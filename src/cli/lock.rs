@@ -11,16 +11,16 @@ use bytes::Bytes;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use lograft_client::{Client, Error, Lock};
-use lograft_os::process::{end_with_this_thread, has_group, kill_group, terminate, terminate_group};
+use lograft_os::process::{has_group, kill_group, terminate, terminate_group, terminate_on_parent_exit};
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use super::args::{ClientArgs, Format};
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, print_stderr};
 use super::keys::bytes;
 use super::signals::{Signals, has_terminal};
-use super::verbs::{client, over, run, run_to_its_end};
+use super::subcommands::{client, run, run_to_completion, sleep_or_pend};
 use super::{lease, output, render};
 use lograft_client::v1;
 
@@ -100,7 +100,7 @@ fn signals() -> Result<Signals, Failure> {
 /// Waits for a lock, and runs a command while it is held.
 pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
-    let ended = run_to_its_end(async {
+    let ended = run_to_completion(async {
         let mut stop = signals()?;
         let queue = || client.queue(&args.name, Bytes::new(), args.ttl);
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
@@ -115,7 +115,7 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
             .env("LOGRAFT_LOCK_KEY", lock.key())
             .env("LOGRAFT_LOCK_LEASE", lock.lease().id().to_string())
             .env("LOGRAFT_LOCK_REVISION", lock.revision().to_string());
-        end_with_this_thread(command.as_std_mut());
+        terminate_on_parent_exit(command.as_std_mut());
         // What a script has started ends with it. At a terminal, the command belongs to the group in front: only that may read
         // from it, and Ctrl-Z has to stop both.
         let is_alone = !has_terminal();
@@ -141,20 +141,20 @@ pub fn lock(args: &LockArgs) -> Result<(), Failure> {
     }
 }
 
-/// Gets in line, and waits for its turn: for ever if there is no `patience`. Whoever loses their place because no majority was
+/// Gets in line, and waits for its turn: for ever if there is no `max_wait`. Whoever loses their place because no majority was
 /// reached for a while gets in line again.
 async fn take<Q: Future<Output = Result<Lock, Error>>>(
     queue: impl Fn() -> Q,
-    patience: Option<Duration>,
+    max_wait: Option<Duration>,
     stop: &mut Signals,
 ) -> Result<Lock, Failure> {
-    let mut given_up = pin!(give_up(patience, stop));
+    let mut given_up = pin!(give_up(max_wait, stop));
     let mut was_in_line = false;
     loop {
         let mut queue = pin!(queue());
         let lock = tokio::select! {
             lock = &mut queue => match lock {
-                Err(error) if was_in_line && (error.may_pass() || matches!(error, Error::UnknownOutcome(_))) => {
+                Err(error) if was_in_line && (error.is_transient() || matches!(error, Error::UnknownOutcome(_))) => {
                     sleep(RETRY).await;
                     continue;
                 }
@@ -181,7 +181,7 @@ async fn take<Q: Future<Output = Result<Lock, Error>>>(
         if !is_expired {
             return Err(error.into());
         }
-        say(&format!("{error}; getting in line again"));
+        print_stderr(&format!("{error}; getting in line again"));
     }
 }
 
@@ -195,7 +195,7 @@ async fn leave(lock: Lock, why: Failure) -> Failure {
 
 /// Why nobody waits any longer, if the cluster has not answered.
 fn unanswered(why: Failure) -> Failure {
-    if why.code != Code::NotItsTurn {
+    if why.code != Code::NotAcquired {
         return why;
     }
     Failure::new(
@@ -205,11 +205,11 @@ fn unanswered(why: Failure) -> Failure {
 }
 
 /// Returns why nobody waits any longer.
-async fn give_up(patience: Option<Duration>, stop: &mut Signals) -> Failure {
+async fn give_up(max_wait: Option<Duration>, stop: &mut Signals) -> Failure {
     tokio::select! {
-        () = over(patience) => {
-            let waited = patience.unwrap_or_default();
-            Failure::new(Code::NotItsTurn, format!("given up after {waited:?}: others were first"))
+        () = sleep_or_pend(max_wait) => {
+            let waited = max_wait.unwrap_or_default();
+            Failure::new(Code::NotAcquired, format!("given up after {waited:?}: others were first"))
         }
         _ = stop.any() => Failure::new(Code::Interrupted, ""),
     }
@@ -232,7 +232,7 @@ async fn run_locked(
                 return Ok(ended);
             }
         }
-        () = lock.lost() => say(&format!("the lock is lost: {}: the command is told to end", why_lost(lock))),
+        () = lock.lost() => print_stderr(&format!("the lock is lost: {}: the command is told to end", why_lost(lock))),
         _ = stop.any() => {}
     }
     // If it has just ended, there is nobody to tell.
@@ -309,7 +309,7 @@ async fn release(lock: Lock) {
     if let Err(error) = lock.unlock().await
         && is_held
     {
-        say(&format!("not released: {error}: others wait until its time is over"));
+        print_stderr(&format!("not released: {error}: others wait until its time is over"));
     }
 }
 
@@ -317,18 +317,18 @@ async fn release(lock: Lock) {
 pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
     let client = client(&args.client)?;
     let Some(value) = &args.value else { return observe(&client, args) };
-    run_to_its_end(async {
+    run_to_completion(async {
         let mut stop = signals()?;
         let queue = || client.queue(&args.name, bytes(value), args.ttl);
         let lock = take(queue, args.client.command_timeout, &mut stop).await?;
         let own = v1::GetRequest { key: lock.key().to_owned(), ..Default::default() };
-        let told = match client.get(own).await {
+        let printed = match client.get(own).await {
             Ok(own) => print_leader(args.client.write_out, own),
             Err(error) => Err(error.into()),
         };
-        if told.is_err() {
+        if printed.is_err() {
             release(lock).await;
-            return told;
+            return printed;
         }
         hold(lock, &mut stop).await
     })
@@ -338,19 +338,19 @@ pub fn elect(args: &ElectArgs) -> Result<(), Failure> {
 fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     run(
         async {
-            let patience = args.client.command_timeout;
-            let mut over = pin!(over(patience));
+            let max_wait = args.client.command_timeout;
+            let mut timed_out = pin!(sleep_or_pend(max_wait));
             let mut watch =
                 client.watch(v1::WatchRequest { prefix: format!("{}/", args.name), ..Default::default() });
-            let mut told = None;
+            let mut printed = None;
             loop {
                 let next = tokio::select! {
                     next = watch.next() => next,
-                    () = output::reader_gone(), if patience.is_none() && told.is_some() => return Ok(()),
-                    () = &mut over => {
-                        let why = format!("given up after {:?}: nobody leads", patience.unwrap_or_default());
-                        let is_led = matches!(told, Some(Some(_)));
-                        return if is_led { Ok(()) } else { Err(Failure::new(Code::NotItsTurn, why)) };
+                    () = output::reader_gone(), if max_wait.is_none() && printed.is_some() => return Ok(()),
+                    () = &mut timed_out => {
+                        let why = format!("given up after {:?}: nobody leads", max_wait.unwrap_or_default());
+                        let is_led = matches!(printed, Some(Some(_)));
+                        return if is_led { Ok(()) } else { Err(Failure::new(Code::NotAcquired, why)) };
                     }
                 };
                 let leader = match next {
@@ -358,19 +358,19 @@ fn observe(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     Err(error) => Err(error),
                 };
                 let leader = match leader {
-                    Err(error) if error.may_pass() && told.is_some() => {
-                        say(&format!("{error}; trying again"));
+                    Err(error) if error.is_transient() && printed.is_some() => {
+                        print_stderr(&format!("{error}; trying again"));
                         sleep(RETRY).await;
                         continue;
                     }
                     leader => leader?,
                 };
-                if told.as_ref() != Some(&leader.kv) {
-                    told = Some(leader.kv.clone());
+                if printed.as_ref() != Some(&leader.kv) {
+                    printed = Some(leader.kv.clone());
                     print_leader(args.client.write_out, leader)?;
                 }
                 // With a timeout, the exit code reports whether there is a leader by then.
-                if patience.is_none() && output::is_closed() {
+                if max_wait.is_none() && output::is_closed() {
                     return Ok(());
                 }
             }

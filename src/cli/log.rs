@@ -17,7 +17,7 @@ use lograft_types::{EntryId, EntryKind};
 
 use lograft_actor::snapshot_files;
 
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, print_stderr};
 use super::output;
 use crate::cli::args::check_symlinks;
 use crate::cli::command_line::LogArgs;
@@ -39,11 +39,11 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     };
     let files = snapshot_files::frames_in(&args.dir, meta.cluster_id);
     let files = files.map_err(|error| Failure::new(Code::Error, error.to_string()))?;
-    let database = files.first().map_or(EntryId::ORIGIN, |file| file.last);
-    let read = || records(HostOs, &args.dir, meta.identity(), database);
+    let snapshot = files.first().map_or(EntryId::ORIGIN, |file| file.last);
+    let read = || records(HostOs, &args.dir, meta.identity(), snapshot);
     let live = live_entries(read());
     if let Some(line) = beginning(&files, &live) {
-        say(&line);
+        print_stderr(&line);
     }
     let mut out = Printer::default();
     let problem = if args.records {
@@ -55,10 +55,10 @@ pub(super) fn run(args: &LogArgs) -> Result<(), Failure> {
     match problem {
         None => Ok(()),
         Some(torn @ Problem::Torn(_)) => {
-            say(&torn.to_string());
+            print_stderr(&torn.to_string());
             Ok(())
         }
-        Some(problem @ (Problem::NoLog(_) | Problem::Damaged(_))) => {
+        Some(problem @ (Problem::NoLog(_) | Problem::Corrupt(_))) => {
             Err(Failure::new(Code::Error, problem.to_string()))
         }
     }
@@ -191,14 +191,14 @@ fn entry_line(kind: EntryKind, record: &InspectedRecord) -> String {
 
 /// A record with its position in the files and, for an entry, its command.
 fn record_line(record: &InspectedRecord) -> String {
-    let place = format!(
+    let location = format!(
         r#""segment":{},"offset":{},"record":"{}","durable":{}"#,
         record.segment,
         record.offset,
         record.kind.as_str(),
         record.durable
     );
-    let mut fields = vec![place];
+    let mut fields = vec![location];
     match record.kind {
         RecordKind::Entry(kind) => {
             let line = entry_line(kind, record);

@@ -112,10 +112,10 @@ fn truncate_json(line: &[u8]) -> Option<Vec<u8>> {
     Some(format!("{}\n", serde_json::Value::Object(fields)).into_bytes())
 }
 
-/// Waits until what has been logged so far is written, at most `patience`.
-pub fn flush(patience: Duration) {
+/// Waits until what has been logged so far is written, at most `timeout`.
+pub fn flush(timeout: Duration) {
     if let Some(queue) = QUEUE.get() {
-        queue.flush(patience);
+        queue.flush(timeout);
     }
 }
 
@@ -158,15 +158,15 @@ impl LogQueue {
         }
     }
 
-    /// Waits at most about twice `patience`: for room in the queue, then for the writer to catch up.
-    fn flush(&self, patience: Duration) {
+    /// Waits at most about twice `timeout`: for room in the queue, then for the writer to catch up.
+    fn flush(&self, timeout: Duration) {
         const PAUSE: Duration = Duration::from_millis(1);
         let (done, wait) = sync_channel(1);
         let mut message = Message::Flush(done);
-        for _ in 0..patience.as_millis() {
+        for _ in 0..timeout.as_millis() {
             match self.sender.try_send(message) {
                 Ok(()) => {
-                    let _ = wait.recv_timeout(patience);
+                    let _ = wait.recv_timeout(timeout);
                     return;
                 }
                 Err(TrySendError::Full(back)) => message = back,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn pitfall_81_a_blocked_log_pipe_stops_nobody_and_what_was_dropped_is_counted() {
+    fn pitfall_81_a_blocked_log_pipe_blocks_no_caller_and_dropped_lines_are_counted() {
         let pipe = Pipe::default();
         let blocked = pipe.gate.lock().unwrap();
         let queue = LogQueue::start(pipe.clone(), LogFormat::Console);

@@ -13,7 +13,7 @@ use lograft_client::v1::member_change::Change;
 use super::args::{ClientArgs, EXIT_CODES};
 use super::exit::{Code, Failure};
 use super::output::quoted;
-use super::verbs::{client, client_endpoint, connect_to, run};
+use super::subcommands::{client, client_endpoint, connect_to, run};
 use super::{output, render};
 
 pub const MEMBER_NOTES: &str = "\
@@ -50,7 +50,7 @@ For a member that was added with --no-auto-promote. It is refused while the memb
 
 /// The verbs of `member`.
 #[derive(Debug, Subcommand)]
-pub enum MemberVerb {
+pub enum MemberCommand {
     /// List the members
     #[command(after_help = EXIT_CODES)]
     List(ListArgs),
@@ -72,7 +72,7 @@ pub enum MemberVerb {
 }
 
 #[cfg(any(test, fuzzing))]
-impl MemberVerb {
+impl MemberCommand {
     /// The flags of the client verbs.
     pub fn client(&self) -> &ClientArgs {
         match self {
@@ -140,26 +140,26 @@ pub struct ReplaceArgs {
 }
 
 /// Runs a verb of `member`.
-pub fn member(verb: &MemberVerb) -> Result<(), Failure> {
-    match verb {
-        MemberVerb::List(args) => list(args),
-        MemberVerb::Add(args) => {
+pub fn member(subcommand: &MemberCommand) -> Result<(), Failure> {
+    match subcommand {
+        MemberCommand::List(args) => list(args),
+        MemberCommand::Add(args) => {
             let client = client(&args.client)?;
             let urls = vec![args.url.clone()];
             let changes = vec![add(args.name.clone(), urls, args.no_auto_promote)];
             let changed = run(async { Ok(client.member_change(changes).await?) }, INTERRUPTED)?;
-            print_with_command(&args.client, changed, &args.name, Place::Free)
+            print_with_command(&args.client, changed, &args.name, AddKind::New)
         }
-        MemberVerb::Replace(args) => replace(args),
-        MemberVerb::Promote(args) => {
+        MemberCommand::Replace(args) => replace(args),
+        MemberCommand::Promote(args) => {
             let promote = v1::PromoteMember { member: args.member.clone() };
             change(&args.client, Change::Promote(promote))
         }
-        MemberVerb::Remove(args) => {
+        MemberCommand::Remove(args) => {
             let remove = v1::RemoveMember { member: args.member.clone() };
             change(&args.client, Change::Remove(remove))
         }
-        MemberVerb::Update(args) => {
+        MemberCommand::Update(args) => {
             let update = v1::UpdateMember { member: args.member.clone(), peer_urls: args.urls.clone() };
             change(&args.client, Change::Update(update))
         }
@@ -186,7 +186,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
     let list = run(
         async {
             let mut list = client.member_list(args.serializable).await?;
-            ask_the_leader(&mut list, &args.client).await;
+            add_leader_progress(&mut list, &args.client).await;
             Ok(list)
         },
         "interrupted",
@@ -196,7 +196,7 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 
 /// Adds how far each member's log has got, which only the leader knows. If the leader does not answer, the list omits
 /// it.
-async fn ask_the_leader(list: &mut v1::MemberListResponse, args: &ClientArgs) {
+async fn add_leader_progress(list: &mut v1::MemberListResponse, args: &ClientArgs) {
     let asked = list.header.as_ref().map_or(0, |header| header.node_id);
     if asked == list.leader_id {
         return;
@@ -213,7 +213,7 @@ async fn ask_the_leader(list: &mut v1::MemberListResponse, args: &ClientArgs) {
         if let Some(known) = status.members.iter().find(|known| known.id == member.id) {
             member.match_index = known.match_index;
             member.progress.clone_from(&known.progress);
-            member.losses = known.losses;
+            member.data_loss_count = known.data_loss_count;
             member.waits_for.clone_from(&known.waits_for);
         }
     }
@@ -232,7 +232,7 @@ fn replace(args: &ReplaceArgs) -> Result<(), Failure> {
         Ok((client.member_change(changes).await?, old.name))
     };
     let (changed, name) = run(replaced, INTERRUPTED)?;
-    print_with_command(&args.client, changed, &name, Place::OfAnother)
+    print_with_command(&args.client, changed, &name, AddKind::Replacement)
 }
 
 /// The member with this name or id.
@@ -252,24 +252,24 @@ fn print_with_command(
     args: &ClientArgs,
     changed: v1::MemberChangeResponse,
     name: &str,
-    place: Place,
+    kind: AddKind,
 ) -> Result<(), Failure> {
-    let words = start_command(&changed.members, name, place)?;
+    let words = start_command(&changed.members, name, kind)?;
     let command: Vec<String> = words.iter().map(|word| quoted(word)).collect();
     output::print(&render::members_changed(args.write_out, changed, Some(command.join(" "))))
 }
 
 /// What may be in the usual data directory of a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum AddKind {
     /// Nothing.
-    Free,
+    New,
     /// What is left of a member that had the same name.
-    OfAnother,
+    Replacement,
 }
 
 /// The command that starts this member of an existing cluster, as words.
-pub fn start_command(members: &[v1::Member], name: &str, place: Place) -> Result<Vec<String>, Failure> {
+pub fn start_command(members: &[v1::Member], name: &str, kind: AddKind) -> Result<Vec<String>, Failure> {
     let unusable = |message: String| Failure::new(Code::Error, message);
     let stays = || members.iter().filter(|member| !member.leaving);
     let new = stays().find(|member| member.name == name);
@@ -289,9 +289,9 @@ pub fn start_command(members: &[v1::Member], name: &str, place: Place) -> Result
     flag("--name", name.to_owned());
     flag(
         "--data-dir",
-        match place {
-            Place::Free => format!("{name}.lograft"),
-            Place::OfAnother => format!("{name}-{}.lograft", new.added_index),
+        match kind {
+            AddKind::New => format!("{name}.lograft"),
+            AddKind::Replacement => format!("{name}-{}.lograft", new.added_index),
         },
     );
     flag("--listen-peer-urls", listen(&peer));
@@ -306,8 +306,8 @@ pub fn start_command(members: &[v1::Member], name: &str, place: Place) -> Result
 /// Guesses where clients reach a member: at the port before its peer port, as everywhere in the documentation, or at
 /// the next port after it that no member uses on that machine.
 fn client_url(members: &[v1::Member], peer: &HttpUrl) -> HttpUrl {
-    let of_clients = members.iter().flat_map(|member| &member.client_urls);
-    let with_tls = of_clients.filter_map(|url| HttpUrl::parse(url).ok()).map(|url| url.is_tls()).next();
+    let client_urls = members.iter().flat_map(|member| &member.client_urls);
+    let with_tls = client_urls.filter_map(|url| HttpUrl::parse(url).ok()).map(|url| url.is_tls()).next();
     let peer = &peer.with_tls(with_tls.unwrap_or(peer.is_tls()));
     let urls = members.iter().flat_map(|member| member.peer_urls.iter().chain(&member.client_urls));
     let used: Vec<HttpUrl> = urls.filter_map(|url| HttpUrl::parse(url).ok()).collect();

@@ -16,9 +16,9 @@
 
 pub mod args;
 pub mod auth;
-pub mod authority;
 mod backup;
 mod bench;
+pub mod ca;
 pub mod cert;
 mod cluster;
 pub mod color;
@@ -41,14 +41,14 @@ mod parent;
 pub mod render;
 mod serve;
 mod signals;
+pub mod subcommands;
 pub mod top;
 pub mod txn;
-pub mod verbs;
 pub mod watch;
 
 use std::process::ExitCode;
 
-use command_line::{Cli, Verb};
+use command_line::{Cli, CliCommand};
 pub use exit::{Code, Failure};
 
 /// Runs the program with the process's arguments.
@@ -66,35 +66,35 @@ pub fn main() -> ExitCode {
 }
 
 fn run(cli: Cli) -> Result<(), Failure> {
-    match cli.verb {
-        Verb::Serve(args) => serve::run(&args, color::on_stderr(cli.color)),
-        Verb::Config(args) => serve::print_config(&args),
-        Verb::Cluster(args) => cluster::run(&args),
-        Verb::Key(verb) => verb.run(),
-        Verb::Txn(args) => txn::run(&args),
-        Verb::Watch(args) => watch::watch(&args),
-        Verb::Lease(verb) => lease::run_verb(&verb),
-        Verb::Lock(args) => lock::lock(&args),
-        Verb::Elect(args) => lock::elect(&args),
-        Verb::Status(args) => verbs::status(&args),
-        Verb::Health(args) => verbs::health(&args),
-        Verb::Top(args) => top::run(&args),
-        Verb::Doctor(args) => doctor::run(&args),
-        Verb::MoveLeader(args) => verbs::move_leader(&args),
-        Verb::Member(verb) => member::member(&verb),
-        Verb::Bench(args) => bench::run(&args),
-        Verb::Snapshot(args) => backup::snapshot(&args),
-        Verb::Backup(args) => backup::backup(&args),
-        Verb::Restore(args) => backup::restore(&args),
-        Verb::Verify(args) => backup::verify(&args),
-        Verb::Auth(verb) => auth::auth(&verb),
-        Verb::Role(verb) => auth::role(&verb),
-        Verb::User(verb) => auth::user(&verb),
-        Verb::Token(verb) => auth::token(&verb),
-        Verb::Cert(verb) => cert::run(&verb),
-        Verb::Log(args) => log::run(&args),
-        Verb::Completions(args) => docs::completions(args.shell),
-        Verb::Man(args) => docs::man(&args.verb),
-        Verb::Version => output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
+    match cli.subcommand {
+        CliCommand::Serve(args) => serve::run(&args, color::on_stderr(cli.color)),
+        CliCommand::Config(args) => serve::print_config(&args),
+        CliCommand::Cluster(args) => cluster::run(&args),
+        CliCommand::Key(subcommand) => subcommand.run(),
+        CliCommand::Txn(args) => txn::run(&args),
+        CliCommand::Watch(args) => watch::watch(&args),
+        CliCommand::Lease(subcommand) => lease::run_subcommand(&subcommand),
+        CliCommand::Lock(args) => lock::lock(&args),
+        CliCommand::Elect(args) => lock::elect(&args),
+        CliCommand::Status(args) => subcommands::status(&args),
+        CliCommand::Health(args) => subcommands::health(&args),
+        CliCommand::Top(args) => top::run(&args),
+        CliCommand::Doctor(args) => doctor::run(&args),
+        CliCommand::MoveLeader(args) => subcommands::move_leader(&args),
+        CliCommand::Member(subcommand) => member::member(&subcommand),
+        CliCommand::Bench(args) => bench::run(&args),
+        CliCommand::Snapshot(args) => backup::snapshot(&args),
+        CliCommand::Backup(args) => backup::backup(&args),
+        CliCommand::Restore(args) => backup::restore(&args),
+        CliCommand::Verify(args) => backup::verify(&args),
+        CliCommand::Auth(subcommand) => auth::auth(&subcommand),
+        CliCommand::Role(subcommand) => auth::role(&subcommand),
+        CliCommand::User(subcommand) => auth::user(&subcommand),
+        CliCommand::Token(subcommand) => auth::token(&subcommand),
+        CliCommand::Cert(subcommand) => cert::run(&subcommand),
+        CliCommand::Log(args) => log::run(&args),
+        CliCommand::Completions(args) => docs::completions(args.shell),
+        CliCommand::Man(args) => docs::man(&args.subcommand),
+        CliCommand::Version => output::print(&format!("lograft {}\n", env!("CARGO_PKG_VERSION"))),
     }
 }

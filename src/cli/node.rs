@@ -11,11 +11,11 @@ use lograft_node::HaltReason;
 use lograft_server::server::systemd;
 use lograft_server::server::{Server, StartError};
 
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, print_stderr};
 use super::{logging, signals};
 
 /// How long to wait for the last log lines to be written before the process aborts.
-const LOG_PATIENCE: Duration = Duration::from_secs(1);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs a node in the foreground until a signal stops it ([`signals`]); returns when it has stopped in order.
 ///
@@ -36,7 +36,7 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
             biased;
             // A node with a new directory may wait for others until it is told to stop.
             () = &mut stop => return Ok(ActorEnd::ShutDown),
-            server = Server::start(config) => server.map_err(why_not)?,
+            server = Server::start(config) => server.map_err(start_failure)?,
         };
         let addresses: Vec<_> = server.client_addresses().iter().map(ToString::to_string).collect();
         systemd::ready(&format!("listening for clients at {}", addresses.join(", ")));
@@ -51,33 +51,33 @@ pub(super) fn run_node(config: ServerConfig) -> anyhow::Result<()> {
         // It is no longer certain what the disk holds, so nothing on the way out may touch it.
         ActorEnd::Halted(reason @ HaltReason::LogFailed(_)) => {
             error!("{reason}");
-            logging::flush(LOG_PATIENCE);
-            say(&reason.to_string());
+            logging::flush(LOG_FLUSH_TIMEOUT);
+            print_stderr(&reason.to_string());
             std::process::abort();
         }
         ActorEnd::Removed(index) => {
             let why = format!(
                 "this node was removed from the cluster, by entry {index}: delete its data directory"
             );
-            Err(gone_for_good(&why).into())
+            Err(permanently_removed(&why).into())
         }
         ActorEnd::Halted(
             reason @ (HaltReason::Outdated { .. } | HaltReason::Displaced(_) | HaltReason::DirectoryLost(_)),
-        ) => Err(gone_for_good(&reason).into()),
+        ) => Err(permanently_removed(&reason).into()),
         ActorEnd::Halted(reason) => Err(reason.into()),
     }
 }
 
-fn why_not(error: StartError) -> anyhow::Error {
+fn start_failure(error: StartError) -> anyhow::Error {
     match error {
         StartError::Removed { .. } | StartError::Outdated { .. } | StartError::Displaced { .. } => {
-            gone_for_good(&error).into()
+            permanently_removed(&error).into()
         }
         error => error.into(),
     }
 }
 
 /// Whoever supervises the process must not start it again.
-fn gone_for_good(why: &impl ToString) -> Failure {
-    Failure::new(Code::GoneForGood, why.to_string())
+fn permanently_removed(why: &impl ToString) -> Failure {
+    Failure::new(Code::PermanentlyRemoved, why.to_string())
 }

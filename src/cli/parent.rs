@@ -9,7 +9,7 @@ use std::io;
 use super::signals::PARENT_GONE;
 
 /// Makes this process stop in order when its stdin ends.
-pub(super) fn end_with_it() {
+pub(super) fn stop_on_stdin_eof() {
     let watch = || {
         // An error ends the input, too.
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());

@@ -86,8 +86,8 @@ pub fn txn(format: Format, answer: v1::TxnResponse) -> Vec<u8> {
 /// A response of a Watch; nothing if it tells no change. As JSON, also the end of a difference.
 pub fn watch(format: Format, response: v1::WatchResponse) -> Vec<u8> {
     use v1::event::Type;
-    let is_news = response.restart || response.net && format == Format::Json;
-    if response.events.is_empty() && !is_news {
+    let is_notable = response.restart || response.coalesced && format == Format::Json;
+    if response.events.is_empty() && !is_notable {
         return Vec::new();
     }
     let kv = |event: &v1::Event| event.kv.clone().unwrap_or_default();
@@ -298,8 +298,8 @@ pub fn status(format: Format, answers: &[(String, Result<v1::StatusResponse, Err
                     answer.applied_index.to_string(),
                     answer.keys.to_string(),
                     answer.log_size_bytes.to_string(),
-                    answer.database_index.to_string(),
-                    answer.database_size_bytes.to_string(),
+                    answer.snapshot_index.to_string(),
+                    answer.snapshot_size_bytes.to_string(),
                     disk(answer, good().map(|(_, other)| other)).to_owned(),
                     answer.version.clone(),
                 ]
@@ -315,8 +315,8 @@ fn disk<'a>(
     mut others: impl Iterator<Item = &'a v1::StatusResponse>,
 ) -> &'static str {
     let node = answer.header.as_ref().map_or(0, |header| header.node_id);
-    let is_forgetful = |member: &v1::Member| member.id == node && member.losses > 0;
-    if others.any(|other| other.members.iter().any(is_forgetful)) {
+    let has_lost_data = |member: &v1::Member| member.id == node && member.data_loss_count > 0;
+    if others.any(|other| other.members.iter().any(has_lost_data)) {
         "HAS LOST DATA"
     } else if answer.disk_full {
         "FULL"
@@ -355,17 +355,17 @@ pub fn findings(format: Format, findings: &[Finding]) -> String {
 
 /// Whether each endpoint served a read.
 pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Error>)]) -> String {
-    let words = |answer: &Result<v1::HealthResponse, Error>| match answer {
+    let describe = |answer: &Result<v1::HealthResponse, Error>| match answer {
         Ok(_) => ("healthy", String::new()),
         Err(error) => ("unhealthy", error.to_string()),
     };
     match format {
         Format::Simple => {
-            let line = |(endpoint, answer): &(String, Result<v1::HealthResponse, Error>)| match words(answer)
-            {
-                (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
-                (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
-            };
+            let line =
+                |(endpoint, answer): &(String, Result<v1::HealthResponse, Error>)| match describe(answer) {
+                    (healthy, why) if why.is_empty() => format!("{endpoint}, {healthy}\n"),
+                    (unhealthy, why) => format!("{endpoint}, {unhealthy}: {why}\n"),
+                };
             answers.iter().map(line).collect()
         }
         Format::Json => {
@@ -377,7 +377,7 @@ pub fn health(format: Format, answers: &[(String, Result<v1::HealthResponse, Err
         }
         Format::Table => {
             let rows = answers.iter().map(|(endpoint, answer)| {
-                let (health, why) = words(answer);
+                let (health, why) = describe(answer);
                 [endpoint.clone(), health.to_owned(), why]
             });
             table(&["ENDPOINT", "HEALTH", "ERROR"], rows)
@@ -403,8 +403,8 @@ fn status_line(endpoint: &str, answer: &v1::StatusResponse) -> String {
 
 /// The members that a leader has found to have lost data.
 fn losses(answer: &v1::StatusResponse) -> String {
-    let forgetful = answer.members.iter().filter(|member| member.losses > 0);
-    forgetful.map(|member| format!(", {} HAS LOST DATA", member.name)).collect()
+    let with_data_loss = answer.members.iter().filter(|member| member.data_loss_count > 0);
+    with_data_loss.map(|member| format!(", {} HAS LOST DATA", member.name)).collect()
 }
 
 /// The leader for people: its name, or its id if the members are unknown; "none" without a leader.

@@ -11,7 +11,7 @@ pub(super) fn run(args: &ServeArgs, colored: bool) -> Result<(), Failure> {
     let config = ServerConfig::from_layers(&layers(&args.flags)?)?;
     let _log = logging::start(config.log_level, config.log_format, colored);
     if args.exit_on_stdin_eof {
-        parent::end_with_it();
+        parent::stop_on_stdin_eof();
     }
     let format = config.log_format;
     node::run_node(config).map_err(|error| {

@@ -27,7 +27,7 @@ use lograft_server::reload;
 pub(super) static PARENT_GONE: Notify = Notify::const_new();
 
 /// How long to wait for the last log line to be written.
-const LOG_PATIENCE: Duration = Duration::from_millis(100);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How often to look whether the terminal is still there. SIGHUP comes at once when it ends, or not at all.
 const TERMINAL_CHECK: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ fn run(runtime: &Runtime, mut signals: Signals, had_terminal: bool, stop: onesho
         signals.by_hand().await
     });
     warn!(signal = name(second), "told to stop again: ending at once");
-    logging::flush(LOG_PATIENCE);
+    logging::flush(LOG_FLUSH_TIMEOUT);
     std::process::exit(BY_SIGNAL + second.as_raw_value());
 }
 
@@ -132,7 +132,7 @@ impl Signals {
                 return kind;
             }
             info!("told to read the files for TLS again");
-            reload::tell();
+            reload::trigger();
         }
     }
 

@@ -17,16 +17,16 @@ use super::args::ClientArgs;
 use super::events::EventReporter;
 use super::exit::{Code, Failure};
 use super::render::term;
-use super::verbs::{client, client_endpoint, connect_to, run_to_its_end};
+use super::subcommands::{client, client_endpoint, connect_to, run_to_completion};
 use lograft_client::v1;
 use lograft_client::{Client, Error};
 use lograft_diagnosis::{self as diagnosis, Finding, Grade, Inquiry};
 
 /// How often the members are asked.
-const EVERY: Duration = Duration::from_secs(1);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How much is kept for the charts, at most: one bar a second, and no terminal is as wide.
-const KEPT: usize = 1000;
+const MAX_HISTORY: usize = 1000;
 
 /// Shows the cluster until somebody presses q.
 pub fn run(args: &ClientArgs) -> Result<(), Failure> {
@@ -35,7 +35,7 @@ pub fn run(args: &ClientArgs) -> Result<(), Failure> {
         return Err(Failure::new(Code::InvalidInput, why));
     }
     let mut members = Members::new(args)?;
-    run_to_its_end(async {
+    run_to_completion(async {
         // Before the screen is taken: a wrong endpoint or a missing right is an error like that of any other verb.
         let first = members.ask().await?;
         let mut terminal =
@@ -56,7 +56,7 @@ async fn show(
     std::thread::spawn(move || while pressed.blocking_send(event::read()).is_ok() {});
     let mut view = View::default();
     view.take(first, Duration::ZERO);
-    let mut interval = time::interval_at(Instant::now() + EVERY, EVERY);
+    let mut interval = time::interval_at(Instant::now() + REFRESH_INTERVAL, REFRESH_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut asked_at = Instant::now();
     loop {
@@ -128,7 +128,7 @@ impl Members {
 #[derive(Default)]
 struct View {
     answers: Vec<Answer>,
-    news: Option<EventReporter>,
+    reporter: Option<EventReporter>,
     events: VecDeque<String>,
     revision: Option<u64>,
     /// The latest first.
@@ -142,23 +142,24 @@ impl View {
     fn take(&mut self, answers: Vec<Answer>, since: Duration) {
         self.problem = None;
         let names: Vec<String> = answers.iter().map(|(name, _)| name.clone()).collect();
-        let news = self.news.take().filter(|news| news.names() == names);
-        let mut news = news.unwrap_or_else(|| EventReporter::new(names));
+        let reporter = self.reporter.take().filter(|reporter| reporter.names() == names);
+        let mut reporter = reporter.unwrap_or_else(|| EventReporter::new(names));
         let seen: Vec<_> =
             answers.iter().map(|(_, answer)| answer.as_ref().ok().cloned().map(Into::into)).collect();
-        news.observe(&seen).into_iter().for_each(|line| self.events.push_front(line));
-        self.events.truncate(KEPT);
-        self.news = Some(news);
+        reporter.observe(&seen).into_iter().for_each(|line| self.events.push_front(line));
+        self.events.truncate(MAX_HISTORY);
+        self.reporter = Some(reporter);
         self.answers = answers;
         let Some(status) = self.leader().or_else(|| self.statuses().next()) else { return };
         let (revision, majority_us) = (revision(status), p99_us(status, "majority"));
         let before = self.revision.replace(revision).unwrap_or(revision);
-        let a_second = revision.saturating_sub(before) as f64 / since.as_secs_f64().max(EVERY.as_secs_f64());
+        let per_second =
+            revision.saturating_sub(before) as f64 / since.as_secs_f64().max(REFRESH_INTERVAL.as_secs_f64());
         for (chart, value) in
-            [(&mut self.changes, a_second.round() as u64), (&mut self.majority_us, majority_us)]
+            [(&mut self.changes, per_second.round() as u64), (&mut self.majority_us, majority_us)]
         {
             chart.push_front(value);
-            chart.truncate(KEPT);
+            chart.truncate(MAX_HISTORY);
         }
     }
 
@@ -167,13 +168,14 @@ impl View {
     }
 
     fn leader(&self) -> Option<&v1::StatusResponse> {
-        let (name, _) = diagnosis::leader(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers)))?;
+        let (name, _) =
+            diagnosis::leader(&Inquiry::named(&super::subcommands::for_diagnosis(&self.answers)))?;
         self.statuses().find(|status| status.name == name)
     }
 
     fn summary(&self) -> String {
         let up = self.statuses().count();
-        let leader = diagnosis::leader(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers)));
+        let leader = diagnosis::leader(&Inquiry::named(&super::subcommands::for_diagnosis(&self.answers)));
         let leader =
             leader.map_or_else(|| "nobody leads".to_owned(), |(leader, _)| format!("{leader} leads"));
         format!("{leader}; {up} of {} members answer", self.answers.len())
@@ -210,7 +212,8 @@ impl View {
     /// What is wrong, the worst first.
     fn findings(&self) -> Vec<Line<'static>> {
         let findings =
-            diagnosis::diagnose(&Inquiry::named(&super::verbs::for_diagnosis(&self.answers))).into_iter();
+            diagnosis::diagnose(&Inquiry::named(&super::subcommands::for_diagnosis(&self.answers)))
+                .into_iter();
         let line = |finding: Finding| match finding.grade {
             Grade::Ok => None,
             Grade::Warning => Some(Line::from(finding.text).yellow()),
@@ -288,22 +291,22 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_falls_silent_and_the_changes_a_second_are_on_the_screen() {
+    fn the_screen_shows_an_unresponsive_member_and_changes_per_second() {
         let mut view = View::default();
         let three = |revision| vec![status("n1", "leader", revision), status("n2", "follower", revision - 7)];
         view.take(three(100), Duration::ZERO);
         view.take(three(400), Duration::from_secs(2));
         let shown = screen(&view);
-        for words in
+        for expected in
             ["n1 leads; 2 of 2 members answer", "changes a second: 150", "n1 leads (term 3)", "follower"]
         {
-            assert!(shown.contains(words), "{words:?} is missing:\n{shown}");
+            assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
         }
         let silent = ("n2".to_owned(), Err(Error::BadConnection("refused".to_owned())));
-        view.take(vec![status("n1", "leader", 400), silent], EVERY);
+        view.take(vec![status("n1", "leader", 400), silent], REFRESH_INTERVAL);
         let shown = screen(&view);
-        for words in ["1 of 2 members answer", "does not answer", "n2 is down", "changes a second: 0"] {
-            assert!(shown.contains(words), "{words:?} is missing:\n{shown}");
+        for expected in ["1 of 2 members answer", "does not answer", "n2 is down", "changes a second: 0"] {
+            assert!(shown.contains(expected), "{expected:?} is missing:\n{shown}");
         }
     }
 

@@ -17,8 +17,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::args::ClientArgs;
-use super::exit::{Code, Failure, say};
-use super::verbs::{self, INTERRUPTED_WRITE};
+use super::exit::{Code, Failure, print_stderr};
+use super::subcommands::{self, INTERRUPTED_WRITE};
 use super::{output, render};
 use lograft_client::v1;
 use lograft_proto::json::parse_txn;
@@ -51,9 +51,9 @@ pub struct TxnArgs {
 
 /// Carries out a transaction.
 pub fn run(args: &TxnArgs) -> Result<(), Failure> {
-    let client = verbs::client(&args.client)?;
+    let client = subcommands::client(&args.client)?;
     let invalid = |why: String| Failure::new(Code::InvalidInput, why);
-    let text = String::from_utf8(verbs::input(args.file.as_deref())?)
+    let text = String::from_utf8(subcommands::input(args.file.as_deref())?)
         .map_err(|_| invalid("the transaction is not UTF-8".to_owned()))?;
     let is_json = text.trim_start().starts_with('{');
     let txn = if is_json { parse_txn(&text) } else { parse_lines(&text) };
@@ -63,9 +63,9 @@ pub fn run(args: &TxnArgs) -> Result<(), Failure> {
             "the transaction is empty: did the program end that should write it?".to_owned(),
         ));
     }
-    let answer = verbs::run(async { Ok(client.txn(txn).await?) }, INTERRUPTED_WRITE)?;
+    let answer = subcommands::run(async { Ok(client.txn(txn).await?) }, INTERRUPTED_WRITE)?;
     if is_cut(&answer.results) {
-        say("a list in the response is not whole: `lograft list` gives all keys");
+        print_stderr("a list in the response is not whole: `lograft list` gives all keys");
     }
     output::print_stored(args.client.write_out, &render::txn(args.client.write_out, answer))
 }
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn a_wrong_line_is_named() {
-        for (text, said) in [
+        for (text, expected) in [
             ("mod(a = 7", "line 1: \"mod(a = 7\" is not a comparison"),
             ("size(a) = 7", "line 1: \"size\" cannot be compared"),
             ("mod(a) = b", "line 1: \"b\" is not a number"),
@@ -192,7 +192,7 @@ mod tests {
             ("\n\n\nget a", "line 4: there are only three parts"),
         ] {
             let error = parse_lines(text).unwrap_err();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

@@ -10,9 +10,9 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
 use super::args::ClientArgs;
-use super::exit::{Code, Failure, say};
+use super::exit::{Code, Failure, print_stderr};
 use super::keys::{bytes, not_empty};
-use super::verbs::{client, over, run};
+use super::subcommands::{client, run, sleep_or_pend};
 use super::{output, render};
 use lograft_client::v1;
 use lograft_client::v1::event::Type;
@@ -87,39 +87,39 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
     run(
         async {
             let mut watch = client.watch(request);
-            let (mut has_begun, mut is_difference) = (false, false);
+            let (mut has_begun, mut is_diff) = (false, false);
             // With --once, the exit code reports whether a change happened.
             let only_prints = args.command.is_empty() && !args.once;
             let mut reader_gone = pin!(output::reader_gone());
-            let patience = args.client.command_timeout.filter(|_| args.once);
-            let mut over = pin!(over(patience));
+            let max_wait = args.client.command_timeout.filter(|_| args.once);
+            let mut timed_out = pin!(sleep_or_pend(max_wait));
             loop {
                 let next = tokio::select! {
                     next = watch.next() => next,
                     // `lograft watch | head -1` ends with its reader, not with the next change.
                     () = &mut reader_gone, if only_prints => return Ok(()),
-                    () = &mut over => {
-                        let why = format!("no change was heard of within {:?}", patience.unwrap_or_default());
+                    () = &mut timed_out => {
+                        let why = format!("no change was heard of within {:?}", max_wait.unwrap_or_default());
                         return Err(Failure::new(Code::Error, why));
                     }
                 };
                 let response = match next {
                     Ok(response) => response,
-                    Err(error) if has_begun && error.may_pass() => {
-                        say(&format!("{error}; trying again"));
+                    Err(error) if has_begun && error.is_transient() => {
+                        print_stderr(&format!("{error}; trying again"));
                         continue;
                     }
                     Err(error) => return Err(error.into()),
                 };
-                if let Some(gap) = gap(&response, has_begun || !args.initial, is_difference) {
-                    say(gap);
+                if let Some(gap) = gap(&response, has_begun || !args.initial, is_diff) {
+                    print_stderr(gap);
                 }
-                is_difference = response.net;
+                is_diff = response.coalesced;
                 has_begun = true;
                 let is_done = args.once
                     && response.complete_revision > 0
                     && (args.initial || !response.events.is_empty());
-                tell(args, response).await?;
+                handle_response(args, response).await?;
                 if is_done || only_prints && output::is_closed() {
                     return Ok(());
                 }
@@ -129,27 +129,27 @@ pub fn watch(args: &WatchArgs) -> Result<(), Failure> {
     )
 }
 
-/// What a response leaves out that the user would expect. `wants_changes`: and not what is there. `is_difference`: the response
+/// What a response leaves out that the user would expect. `wants_changes`: and not what is there. `is_diff`: the response
 /// before it was a part of one.
-fn gap(response: &v1::WatchResponse, wants_changes: bool, is_difference: bool) -> Option<&'static str> {
+fn gap(response: &v1::WatchResponse, wants_changes: bool, is_diff: bool) -> Option<&'static str> {
     if response.restart && wants_changes {
         return Some(
             "the watch is too far behind, or the cluster was restored or replaced: what is there now follows, and not what was deleted meanwhile",
         );
     }
-    (response.net && !response.restart && !is_difference).then_some(
+    (response.coalesced && !response.restart && !is_diff).then_some(
         "the node no longer has each change: the difference follows, without the changes that did not last",
     )
 }
 
-async fn tell(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
+async fn handle_response(args: &WatchArgs, response: v1::WatchResponse) -> Result<(), Failure> {
     let Some((program, arguments)) = args.command.split_first() else {
         let format = args.client.write_out;
         return output::print_stored(format, &render::watch(format, response));
     };
     for event in response.events {
         if let Err(error) = run_for(program, arguments, &event).await {
-            say(&format!("{}: {error}", program.display()));
+            print_stderr(&format!("{}: {error}", program.display()));
         }
     }
     Ok(())
@@ -182,12 +182,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_wants_each_change_is_told_once_what_is_left_out() {
-        let difference = v1::WatchResponse { net: true, ..Default::default() };
-        let restart = v1::WatchResponse { restart: true, ..difference.clone() };
+    fn a_gap_is_reported_once_if_every_change_was_requested() {
+        let diff = v1::WatchResponse { coalesced: true, ..Default::default() };
+        let restart = v1::WatchResponse { restart: true, ..diff.clone() };
         assert!(gap(&restart, true, false).is_some_and(|gap| gap.contains("what was deleted")));
-        assert!(gap(&difference, true, false).is_some_and(|gap| gap.contains("the difference")));
-        assert_eq!(gap(&difference, true, true), None, "its next part");
+        assert!(gap(&diff, true, false).is_some_and(|gap| gap.contains("the difference")));
+        assert_eq!(gap(&diff, true, true), None, "its next part");
         assert_eq!(gap(&restart, false, false), None, "--initial asks for it");
         assert_eq!(gap(&v1::WatchResponse::default(), true, false), None);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use lograft::client::token;
 use lograft::config::{Layers, ServerConfig};
 use lograft::proto::v1;
-use lograft::server::{Server, found_directory};
+use lograft::server::{Server, bootstrap_directory};
 use tokio::time::{Instant, sleep};
 
 use crate::call::call;
@@ -45,7 +45,7 @@ impl Cluster {
             let layers = Layers::merge(&settings, &|_| None, None).expect("valid settings");
             let mut config = ServerConfig::from_layers(&layers).expect("valid settings");
             adjust(&mut config);
-            found_directory(&config).expect("a new directory");
+            bootstrap_directory(&config).expect("a new directory");
             let server = Server::start(config).await.expect("the server starts");
             tokio::spawn(server.run(std::future::pending()));
         }

@@ -121,7 +121,7 @@ pub(crate) fn cases(position: &str) -> Vec<Case> {
     let ranges = [&RANGES[..], &["key:'k/key'"]].concat();
     let position = format!("position:'{position}'");
     let starts = ["", "from_revision:1", "from_revision:1000000", "initial:true", &position];
-    let options = ["prev_kv:true", "no_set:true", "no_delete:true", "progress:true", "no_net:true"];
+    let options = ["prev_kv:true", "no_set:true", "no_delete:true", "progress:true", "no_coalesce:true"];
     let watches = [product(&[&ranges, &starts]), product(&[&ranges[..1], &options])].concat();
     cases.extend(watches.iter().map(|watch| case("Kv/Watch", watch, READS)));
     cases.extend(lease_cases());
@@ -338,7 +338,7 @@ impl Fixture {
         let leases: v1::LeaseListResponse = root.expect(&call("Lease/List", "")).await;
         let auth: v1::ShowAuthResponse = root.expect(&call("Auth/Show", "")).await;
         let status: v1::StatusResponse = root.expect(&call("Cluster/Status", "")).await;
-        (keys, leases, auth, status.configuration_index, status.database_index)
+        (keys, leases, auth, status.configuration_index, status.snapshot_index)
     }
 
     /// Sends every case as each caller who must be denied, and returns the replies.

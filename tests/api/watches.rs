@@ -37,7 +37,7 @@ pub(crate) enum Pace {
 pub(crate) fn cases() -> Vec<(Call, Pace)> {
     let ranges = ["key:'w/b'", "prefix:'w/'", "start:'w/b' end:'x'", ""];
     let options =
-        ["", "prev_kv:true", "no_set:true prev_kv:true", "no_delete:true no_net:true progress:true"];
+        ["", "prev_kv:true", "no_set:true prev_kv:true", "no_delete:true no_coalesce:true progress:true"];
     let starts = ["", "from_revision:2", "from_revision:20", "initial:true"];
     let paces = [Pace::Eager, Pace::Slow, Pace::Stalled, Pace::Reconnecting];
     let mut cases = Vec::new();
@@ -142,7 +142,7 @@ impl Reader {
         let response: v1::WatchResponse =
             self.responses.next().await.expect(&context).transcode_to().expect("a WatchResponse");
         let is_initial = self.call.message.has_field_by_name("initial") && self.position.is_empty();
-        assert_eq!((response.restart, response.net), (is_initial, is_initial), "{context}");
+        assert_eq!((response.restart, response.coalesced), (is_initial, is_initial), "{context}");
         for event in &response.events {
             let expected = self.expected.get(self.received);
             let describe =
@@ -226,7 +226,7 @@ async fn a_watch_whose_events_were_compacted_receives_a_diff_or_fails() {
     let last = history.last().expect("a state");
     for protocol in [Protocol::Grpc, Protocol::Http] {
         let request = format!("from_revision:{}", START + 1);
-        let strict = node.send(protocol, &call("Kv/Watch", &format!("{request} no_net:true"))).await;
+        let strict = node.send(protocol, &call("Kv/Watch", &format!("{request} no_coalesce:true"))).await;
         assert_eq!(crate::endpoint::code(&strict), Code::OutOfRange, "{protocol:?}");
 
         let mut responses = node.open(protocol, &call("Kv/Watch", &request)).await.expect("the watch begins");

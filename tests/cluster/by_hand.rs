@@ -5,15 +5,15 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
 
-use super::nodes::{Node, Nodes, PATIENCE};
+use super::nodes::{Node, Nodes, TIMEOUT};
 
 /// What a leader of term 7 would send to this node. It takes the place of the peer that is not running.
-struct Hand<'a> {
+struct FakeLeader<'a> {
     node: &'a Node,
     heartbeat: v1::AppendEntriesRequest,
 }
 
-impl<'a> Hand<'a> {
+impl<'a> FakeLeader<'a> {
     async fn new(node: &'a Node) -> Self {
         let status = node.status().await;
         let header = status.header.expect("a header");
@@ -54,7 +54,7 @@ impl<'a> Hand<'a> {
     async fn send(&self, message: v1::AppendEntriesRequest) -> Result<v1::AppendEntriesResponse, Status> {
         let mut raft = self.node.raft.clone();
         let mut answers = raft.append_entries(tokio_stream::iter([message])).await?.into_inner();
-        let answer = timeout(PATIENCE, answers.next()).await.expect("an answer in time");
+        let answer = timeout(TIMEOUT, answers.next()).await.expect("an answer in time");
         answer.expect("each request gets a response")
     }
 
@@ -68,7 +68,7 @@ impl<'a> Hand<'a> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_typed_by_hand_works_like_any_peers() {
     let cluster = Nodes::with(1, 3, &[]).await;
-    let hand = Hand::new(&cluster.nodes[0]).await;
+    let hand = FakeLeader::new(&cluster.nodes[0]).await;
     let answer = hand.send(hand.append((0, 0), &[(1, 7, "a"), (2, 7, "b")], 1)).await.expect("taken");
     assert_eq!((answer.success, answer.term, answer.match_index), (true, 7, 2));
     assert_eq!(hand.value("a").await.as_deref(), Some("by hand"));
@@ -89,9 +89,9 @@ async fn a_stream_typed_by_hand_works_like_any_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_24_35_what_no_peer_may_say_is_refused_counted_and_changes_nothing() {
+async fn pitfall_24_35_invalid_peer_messages_are_refused_counted_and_change_nothing() {
     let cluster = Nodes::with(1, 3, &[]).await;
-    let hand = Hand::new(&cluster.nodes[0]).await;
+    let hand = FakeLeader::new(&cluster.nodes[0]).await;
     hand.send(hand.append((0, 0), &[(1, 7, "a")], 1)).await.expect("taken");
     let before = cluster.nodes[0].status().await;
     let good = hand.append((1, 7), &[(2, 7, "b"), (3, 7, "c")], 3);
@@ -112,12 +112,12 @@ async fn pitfall_24_35_what_no_peer_may_say_is_refused_counted_and_changes_nothi
         (Code::InvalidArgument, hand.append((1, 7), &[(2, 7, "b"), (3, 5, "the term goes back")], 3)),
         (Code::InvalidArgument, hand.append((1, 7), &[(2, 8, "of a later term than its leader")], 3)),
     ];
-    for (place, (code, message)) in unfit.into_iter().enumerate() {
+    for (index, (code, message)) in unfit.into_iter().enumerate() {
         let refused = hand.send(message.clone()).await.expect_err("refused");
         assert_eq!(refused.code(), code, "{message:?}: {refused}");
         assert!(refused.message().starts_with("refused"), "{refused}");
         let now = cluster.nodes[0].status().await;
-        assert_eq!(now.refused_messages, before.refused_messages + place as u64 + 1, "{message:?}");
+        assert_eq!(now.refused_messages, before.refused_messages + index as u64 + 1, "{message:?}");
         assert_eq!((now.last_index, now.commit_index), (1, 1), "{message:?}");
         assert_eq!(now.header.expect("a header").term, 7, "{message:?}");
         assert_eq!(now.state_hash, before.state_hash);

@@ -10,7 +10,7 @@ use super::nodes::Nodes;
 mod coordination;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_example_does_what_it_says() {
+async fn the_example_runs_as_documented() {
     let cluster = Nodes::three().await;
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
     let client = Client::new(&Options { endpoints, ..Options::default() }).expect("addresses");

@@ -28,14 +28,14 @@ async fn json(node: &Node, path: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_verb_through_every_node() {
+async fn every_http_method_through_every_node() {
     let cluster = Nodes::three().await;
-    for (place, node) in cluster.nodes.iter().enumerate() {
-        let other = &cluster.nodes[(place + 1) % 3];
-        let path = format!("/v1/kv/a%2F{place}%20%25");
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let other = &cluster.nodes[(index + 1) % 3];
+        let path = format!("/v1/kv/a%2F{index}%20%25");
         assert_eq!(ask(node, "PUT", &path, "hällo").await.0, 200);
         assert_eq!(ask(other, "GET", &path, "").await, (200, "hällo".to_owned()));
-        let key = format!("a/{place} %");
+        let key = format!("a/{index} %");
         assert_eq!(other.get(&key).await.expect("get").expect("the same key").value, "hällo");
 
         let (status, body) = ask(other, "PUT", &format!("{path}?if_mod_revision=0"), "again").await;
@@ -48,7 +48,7 @@ async fn every_verb_through_every_node() {
         assert!(status == 404 && error["code"].is_string() && error["message"].is_string(), "{body}");
 
         let status = json(node, "/v1/status").await;
-        assert_eq!(status["name"], format!("n{}", place + 1), "{status}");
+        assert_eq!(status["name"], format!("n{}", index + 1), "{status}");
         for probe in ["/livez", "/readyz", "/health", "/version"] {
             assert_eq!(ask(node, "GET", probe, "").await.0, 200, "{probe}");
         }

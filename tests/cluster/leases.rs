@@ -6,12 +6,12 @@ use lograft::client::{Client, Options};
 use lograft::proto::v1;
 use tokio::time::Instant;
 
-use super::nodes::{Node, Nodes, PATIENCE, pause};
+use super::nodes::{Node, Nodes, TIMEOUT, pause};
 use super::snapshots::{fill, small_files};
 
 fn client(cluster: &Nodes) -> Client {
     let endpoints = cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-    let options = Options { endpoints, command_timeout: PATIENCE, ..Options::default() };
+    let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
     Client::new(&options).expect("addresses")
 }
 
@@ -19,13 +19,13 @@ fn client(cluster: &Nodes) -> Client {
 async fn until_gone(node: &Node, key: &str) {
     let begun = Instant::now();
     while !matches!(node.get(key).await, Ok(None)) {
-        assert!(begun.elapsed() < PATIENCE, "{key} is never deleted");
+        assert!(begun.elapsed() < TIMEOUT, "{key} is never deleted");
         pause().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_lives_as_long_as_its_holder_whoever_leads() {
+async fn a_renewed_lease_survives_leader_changes() {
     let mut cluster = Nodes::three().await;
     let client = client(&cluster);
     // Much longer than an election, much shorter than the test.
@@ -55,7 +55,7 @@ async fn a_lease_lives_as_long_as_its_holder_whoever_leads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_database_files() {
+async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_snapshots() {
     let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
     let request = v1::SetRequest {
         key: "once".to_owned(),
@@ -71,17 +71,17 @@ async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_databa
     cluster.nodes[away].ended().await;
     fill(&cluster.nodes[(away + 1) % 3]).await;
     cluster.start_again(away).await;
-    for place in 0..3 {
-        cluster.nodes[place].begin_stop();
-        cluster.nodes[place].ended().await;
-        cluster.start_again(place).await;
+    for index in 0..3 {
+        cluster.nodes[index].begin_stop();
+        cluster.nodes[index].ended().await;
+        cluster.start_again(index).await;
         let again = client(&cluster).set(request.clone()).await.expect("set");
         let revision = |answer: &v1::SetResponse| answer.header.map(|header| header.revision);
         assert_eq!((revision(&again), &again.prev_kv), (revision(&first), &first.prev_kv));
         for node in &cluster.nodes {
             let begun = Instant::now();
             while !node.get("once").await.is_ok_and(|kv| kv.is_some_and(|kv| kv.value == "second")) {
-                assert!(begun.elapsed() < PATIENCE, "the request was applied twice");
+                assert!(begun.elapsed() < TIMEOUT, "the request was applied twice");
                 pause().await;
             }
         }
@@ -90,7 +90,7 @@ async fn pitfall_109_a_request_is_recognized_after_failovers_restarts_and_databa
 
 /// More watches than the responses of one connection have room for, if nobody reads them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_123_a_lease_lives_beside_a_thousand_watches_that_nobody_reads() {
+async fn pitfall_123_a_lease_survives_beside_a_thousand_unread_watches() {
     let cluster = Nodes::three().await;
     let client = client(&cluster);
     let ttl = Duration::from_secs(2);

@@ -64,7 +64,7 @@ async fn refused(node: &Node, changes: &[Value]) -> (Code, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_is_refused_in_one_line_that_says_what_to_do() {
+async fn an_invalid_membership_change_is_refused_in_one_line_with_a_remedy() {
     let cluster = Nodes::with(1, 1, &[]).await;
     let node = &cluster.nodes[0];
     while node.status().await.configuration_index == 0 {
@@ -73,7 +73,7 @@ async fn what_cannot_be_is_refused_in_one_line_that_says_what_to_do() {
     let n1 = node.status().await.members[0].peer_urls[0].clone();
     change(node, &[add("n2", "http://127.0.0.1:1")]).await.expect("a learner");
     let (failed, invalid) = (Code::FailedPrecondition, Code::InvalidArgument);
-    for (changes, code, says) in [
+    for (changes, code, expected) in [
         (vec![], invalid, "no change is given: add, promote, remove or update a member"),
         (vec![remove("n9")], failed, "n9 is no member: the members are "),
         (vec![promote("9")], failed, "9 is no member: the members are "),
@@ -97,13 +97,13 @@ async fn what_cannot_be_is_refused_in_one_line_that_says_what_to_do() {
         (vec![add("n 3", "http://127.0.0.1:3")], invalid, "is not a name: 1 to 64 letters"),
         (vec![add("n3", "127.0.0.1:3")], invalid, "is not a URL: write http://HOST:PORT"),
     ] {
-        let (found, said) = refused(node, &changes).await;
-        assert!(said.contains(says), "{changes:?}: {said:?} does not say {says:?}");
-        assert_eq!(found, code, "{said}");
+        let (found, reported) = refused(node, &changes).await;
+        assert!(reported.contains(expected), "{changes:?}: {reported:?} does not say {expected:?}");
+        assert_eq!(found, code, "{reported}");
     }
     change(node, &[remove("n2")]).await.expect("a learner goes");
-    let (_, said) = refused(node, &[remove("n2")]).await;
-    assert_eq!(said, "not changed: n2 is no member: the members are n1");
+    let (_, reported) = refused(node, &[remove("n2")]).await;
+    assert_eq!(reported, "not changed: n2 is no member: the members are n1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -9,7 +9,7 @@ use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::kv_client::KvClient;
 use lograft::proto::v1::raft_client::RaftClient;
-use lograft::server::{Server, found_directory};
+use lograft::server::{Server, bootstrap_directory};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::ports::free_ports;
 
 /// Nothing here takes this long on the slowest machine. After this time a test fails instead of hanging.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Nodes of a cluster. Members that were not started are missing.
 pub(crate) struct Nodes {
@@ -49,7 +49,7 @@ impl Nodes {
         for node in &nodes.nodes {
             let begun = Instant::now();
             while !node.status().await.all_pinned {
-                assert!(begun.elapsed() < PATIENCE, "there is no first configuration");
+                assert!(begun.elapsed() < TIMEOUT, "there is no first configuration");
                 pause().await;
             }
         }
@@ -94,8 +94,8 @@ impl Nodes {
     }
 
     /// The newest database file of a member.
-    pub(crate) fn newest_file(&self, place: usize) -> PathBuf {
-        let dir = self.data.path().join(format!("n{}", place + 1));
+    pub(crate) fn newest_file(&self, index: usize) -> PathBuf {
+        let dir = self.data.path().join(format!("n{}", index + 1));
         let paths =
             std::fs::read_dir(dir).expect("a data directory").map(|item| item.expect("an item").path());
         let files = paths.filter(|path| path.extension().is_some_and(|extension| extension == "db"));
@@ -103,17 +103,17 @@ impl Nodes {
     }
 
     /// Starts a member again that has ended.
-    pub(crate) async fn start_again(&mut self, place: usize) {
-        self.nodes[place] = self.start(place, &[]).await;
+    pub(crate) async fn start_again(&mut self, index: usize) {
+        self.nodes[index] = self.start(index, &[]).await;
     }
 
-    async fn start(&self, place: usize, flags: &[(&str, &str)]) -> Node {
-        let name = format!("n{}", place + 1);
+    async fn start(&self, index: usize, flags: &[(&str, &str)]) -> Node {
+        let name = format!("n{}", index + 1);
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let members: Vec<_> = (0..self.members)
-            .map(|place| format!("n{}={}", place + 1, url(self.ports[2 * place + 1])))
+            .map(|index| format!("n{}={}", index + 1, url(self.ports[2 * index + 1])))
             .collect();
-        let (client_port, peer_port) = (self.ports[2 * place], self.ports[2 * place + 1]);
+        let (client_port, peer_port) = (self.ports[2 * index], self.ports[2 * index + 1]);
         let mut settings = vec![
             ("name".to_owned(), name.clone()),
             ("data-dir".to_owned(), self.data.path().join(&name).display().to_string()),
@@ -126,10 +126,10 @@ impl Nodes {
         let layers = Layers::merge(&settings, &|_| None, None).expect("these settings are valid");
         let mut config = ServerConfig::from_layers(&layers).expect("these settings are valid");
         // Cover both ways to serve clients: with threads of their own, and without.
-        config.client_threads = Some(2 * (place % 2));
+        config.client_threads = Some(2 * (index % 2));
         (self.adjust)(&mut config);
         // Make the directory here: a node that starts without one asks the other first members, and some may not run.
-        found_directory(&config).expect("the directory is new, or this node's");
+        bootstrap_directory(&config).expect("the directory is new, or this node's");
         Node::start(config, client_port, peer_port).await
     }
 
@@ -137,7 +137,7 @@ impl Nodes {
         for node in &self.nodes {
             let begun = Instant::now();
             while let Err(error) = node.get("ready").await {
-                assert!(begun.elapsed() < PATIENCE, "{error}");
+                assert!(begun.elapsed() < TIMEOUT, "{error}");
                 pause().await;
             }
         }
@@ -147,12 +147,12 @@ impl Nodes {
     pub(crate) async fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
-            for (place, node) in self.nodes.iter().enumerate() {
+            for (index, node) in self.nodes.iter().enumerate() {
                 if node.status().await.role == "leader" {
-                    return place;
+                    return index;
                 }
             }
-            assert!(begun.elapsed() < PATIENCE, "no node leads");
+            assert!(begun.elapsed() < TIMEOUT, "no node leads");
             pause().await;
         }
     }
@@ -188,7 +188,7 @@ impl Node {
     /// Waits until the node has ended.
     pub(crate) async fn ended(&mut self) -> ActorEnd {
         let server = self.server.take().expect("the node runs");
-        timeout(PATIENCE, server).await.expect("the node ends").expect("the node does not panic")
+        timeout(TIMEOUT, server).await.expect("the node ends").expect("the node does not panic")
     }
 
     pub(crate) async fn status(&self) -> v1::StatusResponse {
@@ -223,7 +223,7 @@ impl Node {
     pub(crate) async fn idle(&self) {
         let begun = Instant::now();
         while self.status().await.pending_requests > 0 {
-            assert!(begun.elapsed() < PATIENCE, "a request is never answered");
+            assert!(begun.elapsed() < TIMEOUT, "a request is never answered");
             pause().await;
         }
     }

@@ -4,14 +4,14 @@ use lograft::proto::v1;
 use tokio::time::Instant;
 use tonic::Code;
 
-use super::nodes::{Nodes, PATIENCE, pause};
+use super::nodes::{Nodes, TIMEOUT, pause};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_call_through_every_node() {
     let cluster = Nodes::three().await;
     let mut node_ids = Vec::new();
-    for (place, node) in cluster.nodes.iter().enumerate() {
-        let key = format!("via/{place}");
+    for (index, node) in cluster.nodes.iter().enumerate() {
+        let key = format!("via/{index}");
         let mut kv = node.kv.clone();
         let set = |value: &str, prev_kv| v1::SetRequest {
             key: key.clone(),
@@ -52,7 +52,7 @@ async fn every_call_through_every_node() {
         assert_eq!(kv.delete(delete).await.expect("delete").into_inner().deleted, 0);
 
         let status = node.status().await;
-        assert_eq!((status.name, status.members.len()), (format!("n{}", place + 1), 3));
+        assert_eq!((status.name, status.members.len()), (format!("n{}", index + 1), 3));
         assert_eq!(status.header.expect("a header").node_id, header.node_id);
     }
     node_ids.sort_unstable();
@@ -80,9 +80,9 @@ async fn leadership_moves_through_every_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pages_through_different_nodes_make_one_list() {
     let cluster = Nodes::three().await;
-    let keys: Vec<_> = (0..25).map(|place| format!("page/{place:02}")).collect();
-    for (place, key) in keys.iter().enumerate() {
-        cluster.nodes[place % 3].set(key, "v").await.expect("set");
+    let keys: Vec<_> = (0..25).map(|index| format!("page/{index:02}")).collect();
+    for (index, key) in keys.iter().enumerate() {
+        cluster.nodes[index % 3].set(key, "v").await.expect("set");
     }
     cluster.nodes[0].set("pagf", "after the prefix").await.expect("set");
     let (mut listed, mut start_after, mut pages) = (Vec::new(), String::new(), 0);
@@ -108,11 +108,11 @@ async fn pitfall_25_no_permit_is_refused_at_once_and_all_come_back() {
     let mut refused = 0;
     for round in 0..5 {
         let burst: Vec<_> = (0..96)
-            .map(|place| {
-                let mut kv = cluster.nodes[place % 3].kv.clone();
-                let key = format!("{round}/{place}");
+            .map(|index| {
+                let mut kv = cluster.nodes[index % 3].kv.clone();
+                let key = format!("{round}/{index}");
                 tokio::spawn(async move {
-                    match place % 2 {
+                    match index % 2 {
                         0 => kv.get(v1::GetRequest { key, ..Default::default() }).await.map(drop),
                         _ => kv.set(v1::SetRequest { key, ..Default::default() }).await.map(drop),
                     }
@@ -133,9 +133,9 @@ async fn pitfall_25_no_permit_is_refused_at_once_and_all_come_back() {
     }
     for node in &cluster.nodes {
         let all_permits: Vec<_> = (0..8)
-            .map(|place| {
+            .map(|index| {
                 let mut kv = node.kv.clone();
-                let request = v1::SetRequest { key: format!("last/{place}"), ..Default::default() };
+                let request = v1::SetRequest { key: format!("last/{index}"), ..Default::default() };
                 tokio::spawn(async move { kv.set(request).await })
             })
             .collect();
@@ -151,14 +151,14 @@ async fn pitfall_79_values_of_the_largest_size_reach_a_node_that_was_behind() {
     let mut cluster = Nodes::with(2, 3, &[]).await;
     // Control characters take six bytes each in the log, so one such entry exceeds the size of a batch.
     let value = "\u{1}".repeat(1 << 20);
-    for place in 0..6 {
-        cluster.nodes[place % 2].set(&format!("large/{place}"), &value).await.expect("set");
+    for index in 0..6 {
+        cluster.nodes[index % 2].set(&format!("large/{index}"), &value).await.expect("set");
     }
     cluster.start_next().await;
     let begun = Instant::now();
     let applied = cluster.nodes[0].status().await.applied_index;
     while cluster.nodes[2].status().await.applied_index < applied {
-        assert!(begun.elapsed() < PATIENCE, "the node never catches up");
+        assert!(begun.elapsed() < TIMEOUT, "the node never catches up");
         pause().await;
     }
     let request = v1::GetRequest { key: "large/5".to_owned(), serializable: true, ..Default::default() };

@@ -5,7 +5,7 @@ use lograft::proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant, timeout};
 
-use super::nodes::{Node, Nodes, PATIENCE, pause};
+use super::nodes::{Node, Nodes, TIMEOUT, pause};
 
 /// No status may take longer, whatever the node is doing. The node needs a millisecond; the rest is for a busy machine.
 const PROMPT: Duration = Duration::from_secs(2);
@@ -45,13 +45,13 @@ async fn agree(cluster: &Nodes) -> Vec<v1::StatusResponse> {
         if all.iter().all(|status| status.applied_index == applied && status.commit_index == applied) {
             return all;
         }
-        assert!(begun.elapsed() < PATIENCE, "the nodes never agree: {all:?}");
+        assert!(begun.elapsed() < TIMEOUT, "the nodes never agree: {all:?}");
         pause().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_while_the_log_was_compacted_takes_a_database_file() {
+async fn a_node_that_was_away_while_the_log_was_compacted_installs_a_snapshot() {
     let mut cluster = Nodes::adjusted(2, 3, &[], small_files).await;
     let keys = fill(&cluster.nodes[0]).await as u64;
     let term = cluster.nodes[0].status().await.header.expect("a header").term;
@@ -62,17 +62,17 @@ async fn a_node_that_was_away_while_the_log_was_compacted_takes_a_database_file(
         assert_eq!(status.header.as_ref().expect("a header").term, term, "nobody had to campaign");
         assert_eq!(status.keys, keys);
         assert!(status.first_index > 1, "the log begins after the file");
-        assert!(status.database_index > 0 && status.database_size_bytes > 200 * keys / 2, "{status:?}");
+        assert!(status.snapshot_index > 0 && status.snapshot_size_bytes > 200 * keys / 2, "{status:?}");
         assert_eq!(status.refused_messages, 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_catches_up_although_the_files_of_the_others_are_damaged() {
+async fn a_node_that_was_away_catches_up_although_its_peers_snapshots_are_corrupt() {
     let mut cluster = Nodes::adjusted(2, 3, &[], small_files).await;
     fill(&cluster.nodes[0]).await;
-    for place in 0..2 {
-        let path = cluster.newest_file(place);
+    for index in 0..2 {
+        let path = cluster.newest_file(index);
         let mut bytes = std::fs::read(&path).expect("readable");
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
@@ -122,7 +122,7 @@ async fn pitfall_42_43_44_a_node_that_was_away_comes_back_under_load_with_the_sa
         if status.keys >= keys && status.applied_index + 100 > leading.applied_index {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "it never catches up: {status:?}");
+        assert!(begun.elapsed() < TIMEOUT, "it never catches up: {status:?}");
     }
     done.send_replace(true);
     for writer in writers {

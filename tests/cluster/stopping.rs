@@ -7,10 +7,10 @@ use lograft::proto::v1;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::nodes::{Nodes, PATIENCE, pause};
+use super::nodes::{Nodes, TIMEOUT, pause};
 
 /// A write that is not acknowledged is UNAVAILABLE, and its message and metadata report the same outcome.
-fn assert_says_what_is_known(status: &Status) {
+fn assert_outcome_is_reported(status: &Status) {
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     let outcome = status.metadata().get("lograft-outcome").map(|outcome| outcome.to_str().expect("text"));
     match outcome {
@@ -30,13 +30,13 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
             let mut kv = cluster.nodes[followers[writer % 2]].kv.clone();
             tokio::spawn(async move {
                 let (mut acknowledged, mut unknown) = (Vec::new(), Vec::new());
-                for place in 0..150 {
-                    let key = format!("{writer}/{place}");
+                for index in 0..150 {
+                    let key = format!("{writer}/{index}");
                     let request = v1::SetRequest { key: key.clone(), ..Default::default() };
-                    match timeout(PATIENCE, kv.set(request)).await.expect("each write is answered") {
+                    match timeout(TIMEOUT, kv.set(request)).await.expect("each write is answered") {
                         Ok(_) => acknowledged.push(key),
                         Err(status) => {
-                            assert_says_what_is_known(&status);
+                            assert_outcome_is_reported(&status);
                             if status.message().starts_with("outcome unknown") {
                                 unknown.push(status.message().to_owned());
                             }
@@ -66,7 +66,7 @@ async fn what_was_forwarded_is_answered_when_the_leader_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_told_to_stop_answers_what_waits() {
+async fn a_stopping_node_answers_pending_requests() {
     let mut cluster = Nodes::with(1, 3, &[]).await;
     let node = &mut cluster.nodes[0];
     let (mut writer, mut reader) = (node.kv.clone(), node.kv.clone());
@@ -81,22 +81,22 @@ async fn a_node_that_is_told_to_stop_answers_what_waits() {
     }
     node.begin_stop();
     let status =
-        timeout(PATIENCE, written).await.expect("answered").expect("no panic").expect_err("no leader");
-    assert_says_what_is_known(&status);
+        timeout(TIMEOUT, written).await.expect("answered").expect("no panic").expect_err("no leader");
+    assert_outcome_is_reported(&status);
     assert!(status.message().contains("shutting down"), "{status}");
-    let status = timeout(PATIENCE, read).await.expect("answered").expect("no panic").expect_err("no leader");
+    let status = timeout(TIMEOUT, read).await.expect("answered").expect("no panic").expect_err("no leader");
     assert_eq!(status.code(), Code::Unavailable, "{status}");
     assert_eq!(node.ended().await, ActorEnd::ShutDown);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_leader_a_request_waits_as_long_as_it_wants_to() {
+async fn without_a_leader_a_request_waits_until_its_deadline() {
     let cluster = Nodes::with(1, 3, &[]).await;
     let mut kv = cluster.nodes[0].kv.clone();
     let mut request = tonic::Request::new(v1::SetRequest { key: "k".to_owned(), ..Default::default() });
     request.set_timeout(Duration::from_millis(500));
-    let status = timeout(PATIENCE, kv.set(request)).await.expect("answered").expect_err("no leader");
-    assert_says_what_is_known(&status);
+    let status = timeout(TIMEOUT, kv.set(request)).await.expect("answered").expect_err("no leader");
+    assert_outcome_is_reported(&status);
     assert!(status.message().contains("no leader"), "{status}");
     let local = v1::GetRequest { key: "k".to_owned(), serializable: true, ..Default::default() };
     kv.get(local).await.expect("a serializable read needs no leader");

@@ -57,8 +57,8 @@ async fn every_operation_is_answered_through_every_node() {
         for (deleted, more) in [(2, true), (1, false), (0, false)] {
             let (_, body) = ask(node, "DELETE", "/v1/kv?prefix=t/&limit=2", "").await;
             let answer: serde_json::Value = serde_json::from_str(&body).expect("JSON");
-            let said = (answer["deleted"].as_u64(), answer["more"].as_bool().unwrap_or_default());
-            assert_eq!(said, (Some(deleted), more), "{body}");
+            let reported = (answer["deleted"].as_u64(), answer["more"].as_bool().unwrap_or_default());
+            assert_eq!(reported, (Some(deleted), more), "{body}");
         }
         let (status, body) = ask(node, "DELETE", "/v1/kv", "").await;
         assert!(status == 400 && body.contains("no range is given"), "{body}");

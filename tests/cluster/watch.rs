@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::copy::{Contents, Copy};
 use super::http::ask;
-use super::nodes::{Node, Nodes, PATIENCE};
+use super::nodes::{Node, Nodes, TIMEOUT};
 use super::snapshots::{fill, small_files};
 
 const PREFIX: &str = "w/";
@@ -51,10 +51,10 @@ async fn listen(node: &Node, last_event_id: u64) -> Lines<BufReader<TcpStream>> 
 }
 
 /// Hears events up to a revision. Returns the revisions of all changes.
-async fn hear(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec<u64> {
+async fn read_events(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec<u64> {
     let mut revisions = Vec::new();
     while revisions.last().is_none_or(|revision| *revision < last) {
-        let line = timeout(PATIENCE, events.next_line()).await.expect("an event").expect("a line");
+        let line = timeout(TIMEOUT, events.next_line()).await.expect("an event").expect("a line");
         let Some(data) = line.expect("no end").strip_prefix("data: ").map(str::to_owned) else { continue };
         let document: Value = serde_json::from_str(&data).expect("JSON");
         let events = document["events"].as_array().expect("events").clone();
@@ -65,7 +65,7 @@ async fn hear(events: &mut Lines<BufReader<TcpStream>>, last: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_node_tells_every_change_once_and_in_order() {
+async fn every_node_sends_every_change_once_and_in_order() {
     let cluster = Nodes::three().await;
     let begin = cluster.nodes[0].set("before", "").await.expect("set").header.expect("a header").revision;
     let mut watches = Vec::new();
@@ -81,21 +81,21 @@ async fn every_node_tells_every_change_once_and_in_order() {
     for watch in &mut watches {
         let mut copy = Copy { complete: begin, ..Copy::default() };
         while copy.complete < last {
-            let response = timeout(PATIENCE, watch.message()).await.expect("a response").expect("no end");
-            copy.hear(response.expect("no end"));
+            let response = timeout(TIMEOUT, watch.message()).await.expect("a response").expect("no end");
+            copy.apply(response.expect("no end"));
         }
-        assert_eq!((&copy.keys, copy.differences), (&expected, 0));
+        assert_eq!((&copy.keys, copy.diffs), (&expected, 0));
     }
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for node in &cluster.nodes {
-        told.push(hear(&mut listen(node, begin).await, last).await);
+        received.push(read_events(&mut listen(node, begin).await, last).await);
     }
-    assert!(told[0].is_sorted() && told[0].first() == Some(&(begin + 1)), "{told:?}");
-    assert!(told.iter().all(|revisions| *revisions == told[0]), "{told:?}");
+    assert!(received[0].is_sorted() && received[0].first() == Some(&(begin + 1)), "{received:?}");
+    assert!(received.iter().all(|revisions| *revisions == received[0]), "{received:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_56_who_watches_a_node_that_takes_a_database_file_hears_the_difference() {
+async fn pitfall_56_a_watch_receives_a_diff_when_its_node_installs_a_snapshot() {
     let mut cluster = Nodes::adjusted(3, 3, &[], small_files).await;
     let begin = change(&cluster.nodes.iter().collect::<Vec<_>>(), "early").await;
     let mut copy = Copy { keys: contents(&cluster.nodes[0]).await, complete: begin, ..Copy::default() };
@@ -112,9 +112,9 @@ async fn pitfall_56_who_watches_a_node_that_takes_a_database_file_hears_the_diff
     let mut watch =
         cluster.nodes[away].kv.clone().watch(request(begin + 1)).await.expect("a watch").into_inner();
     while copy.complete < last {
-        let response = timeout(PATIENCE, watch.message()).await.expect("a response").expect("no end");
-        copy.hear(response.expect("no end"));
+        let response = timeout(TIMEOUT, watch.message()).await.expect("a response").expect("no end");
+        copy.apply(response.expect("no end"));
     }
-    assert!(copy.differences > 0, "the changes before the file are gone");
+    assert!(copy.diffs > 0, "the changes before the file are gone");
     assert_eq!(copy.keys, contents(&cluster.nodes[away]).await);
 }

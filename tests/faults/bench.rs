@@ -7,12 +7,12 @@ use crate::check::{Verdict, check};
 use crate::history::{Clock, Operation};
 use crate::links::Links;
 use crate::snapshots::{Files, Snapshots};
-use crate::support::{Cluster, Node, Place, Watchers, free_ports};
+use crate::support::{Cluster, Node, NodeLayout, Watchers, free_ports};
 use crate::sweep::sweep;
 use crate::workload::LASTING;
 
 /// The most lines shown of a node's panic.
-const SHOWN_OF_A_PANIC: usize = 40;
+const MAX_PANIC_LINES: usize = 40;
 
 /// A cluster, its links, and its directory.
 pub(crate) struct Bench {
@@ -72,18 +72,18 @@ impl Bench {
         let ports = free_ports(2 * data_dirs.len());
         let (client_ports, peer_ports) = ports.split_at(data_dirs.len());
         let links = Links::start(peer_ports).await;
-        let places = data_dirs.into_iter().enumerate().map(|(at, data_dir)| Place {
+        let locations = data_dirs.into_iter().enumerate().map(|(at, data_dir)| NodeLayout {
             data_dir,
             log_path: logs.join(format!("n{}.log", at + 1)),
             client_port: client_ports[at],
             peer_port: peer_ports[at],
             advertised_port: links.ports[at],
         });
-        let mut cluster = Cluster::placed(places.collect());
+        let mut cluster = Cluster::with_layouts(locations.collect());
         for node in &mut cluster.nodes {
             node.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
         }
-        cluster.found();
+        cluster.bootstrap();
         cluster.nodes.iter_mut().for_each(Node::start);
         cluster.ready().await;
         let snapshots = Snapshots::start(&cluster);
@@ -94,7 +94,7 @@ impl Bench {
 
     /// What the nodes have said about their database files.
     pub(crate) fn files(&self) -> Files {
-        Files::of(&self.cluster)
+        Files::count(&self.cluster)
     }
 
     /// The directory of the logs and, after a failure, of the history.
@@ -107,7 +107,7 @@ impl Bench {
     pub(crate) async fn heal(&mut self) {
         self.links.heal();
         for node in &mut self.cluster.nodes {
-            let ended = node.ended_by_itself();
+            let ended = node.try_wait();
             assert!(ended.is_none(), "{} ended by itself: {ended:?}\n{}", node.name, node.log_tail());
             if node.is_started() { node.thaw() } else { node.start() }
         }
@@ -118,7 +118,7 @@ impl Bench {
     /// client may be writing.
     pub(crate) async fn settle(&mut self, name: &str, mut operations: Vec<Operation>) -> Verdict {
         self.cluster.converge().await;
-        self.nobody_panicked();
+        self.assert_no_panics();
         self.watchers.agree(&self.cluster.nodes[0]).await;
         let prefix = format!("{name}/");
         let read = self.read_back(&prefix, &operations).await;
@@ -140,10 +140,10 @@ impl Bench {
     }
 
     /// A node that panicked may have been killed before it was noticed.
-    fn nobody_panicked(&self) {
+    fn assert_no_panics(&self) {
         for node in &self.cluster.nodes {
             let log = std::fs::read_to_string(node.log_path()).expect("a log");
-            let panic = log.lines().skip_while(|line| !line.contains("panicked at")).take(SHOWN_OF_A_PANIC);
+            let panic = log.lines().skip_while(|line| !line.contains("panicked at")).take(MAX_PANIC_LINES);
             let panic: Vec<_> = panic.collect();
             assert!(panic.is_empty(), "{} panicked:\n{}", node.name, panic.join("\n"));
         }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use porcupine_rs::{CheckResult, Model};
 
-use crate::history::{Ask, Found, Heard, Operation};
+use crate::history::{Found, KeyRequest, Operation, Reply};
 
 /// A key whose search takes longer than this fails.
 const SEARCH_TIME: Duration = Duration::from_secs(60);
@@ -31,12 +31,12 @@ const SHOWN: usize = 400;
 pub(crate) struct Verdict {
     /// Keys whose history was searched.
     pub(crate) histories: usize,
-    pub(crate) complaints: Vec<Complaint>,
+    pub(crate) violations: Vec<Violation>,
 }
 
 /// Something that cannot happen in a correct cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Complaint {
+pub(crate) struct Violation {
     pub(crate) kind: Kind,
     pub(crate) key: String,
     /// For people: the reason, and the operations.
@@ -59,7 +59,7 @@ pub(crate) enum Kind {
 
 impl Verdict {
     pub(crate) fn count(&self, kind: Kind) -> usize {
-        self.complaints.iter().filter(|complaint| complaint.kind == kind).count()
+        self.violations.iter().filter(|violation| violation.kind == kind).count()
     }
 }
 
@@ -70,23 +70,23 @@ pub(crate) fn check(operations: &[Operation]) -> Verdict {
         keys.entry(&operation.key).or_default().push(operation);
     }
     let mut verdict = Verdict::default();
-    verdict.complaints.extend(revisions_that_name_two_writes(operations));
-    verdict.complaints.extend(linearizable_answers_from_the_past(operations));
-    verdict.complaints.extend(reads_that_went_back(operations));
+    verdict.violations.extend(revisions_that_name_two_writes(operations));
+    verdict.violations.extend(linearizable_answers_from_the_past(operations));
+    verdict.violations.extend(reads_that_went_back(operations));
     for (key, operations) in keys {
-        let register = Register::of(&operations);
+        let register = Register::new(&operations);
         verdict.histories += 1;
         verdict
-            .complaints
-            .extend(register.misnamed.iter().map(|why| complaint(Kind::Revision, key, why, &operations)));
-        verdict.complaints.extend(stale_for_their_revision(key, &operations, &register));
-        verdict.complaints.extend(lost(key, &operations));
-        verdict.complaints.extend(search(key, &operations, &register));
+            .violations
+            .extend(register.misnamed.iter().map(|why| violation(Kind::Revision, key, why, &operations)));
+        verdict.violations.extend(stale_for_their_revision(key, &operations, &register));
+        verdict.violations.extend(lost(key, &operations));
+        verdict.violations.extend(search(key, &operations, &register));
     }
     verdict
 }
 
-fn complaint(kind: Kind, key: &str, why: &str, operations: &[&Operation]) -> Complaint {
+fn violation(kind: Kind, key: &str, why: &str, operations: &[&Operation]) -> Violation {
     let mut operations = operations.to_vec();
     operations.sort_by_key(|operation| operation.asked_at);
     let mut text = format!("{key}: {why}\n");
@@ -97,7 +97,7 @@ fn complaint(kind: Kind, key: &str, why: &str, operations: &[&Operation]) -> Com
     for operation in &operations[hidden..] {
         text.push_str(&format!("  {operation}\n"));
     }
-    Complaint { kind, key: key.to_owned(), text }
+    Violation { kind, key: key.to_owned(), text }
 }
 
 // ---------------------------------------------------------------------------------------------------------------------
@@ -149,7 +149,7 @@ struct Register {
 }
 
 impl Register {
-    fn of(operations: &[&Operation]) -> Self {
+    fn new(operations: &[&Operation]) -> Self {
         let mut register = Self {
             history: Vec::new(),
             values: BTreeMap::new(),
@@ -166,19 +166,19 @@ impl Register {
         let mut seen: BTreeMap<State, Vec<(i64, i64)>> = BTreeMap::new();
         for (operation, step) in &known {
             if let Some(state) = step.needs {
-                seen.entry(state).or_default().push((operation.asked_at, operation.heard_at));
+                seen.entry(state).or_default().push((operation.asked_at, operation.replied_at));
             }
         }
         // An unknown Set that requires absence and has happened needs something that removed the key: perhaps
         // an unknown Delete.
         for operation in operations.iter().filter(|operation| operation.is_unknown()) {
-            let Ask::Set { value, only_if: Some(0) } = &operation.ask else { continue };
+            let KeyRequest::Set { value, only_if: Some(0) } = &operation.ask else { continue };
             if seen.contains_key(&register.number(value)) {
                 seen.entry(None).or_default().push((operation.asked_at, i64::MAX));
             }
         }
         register.history =
-            known.into_iter().map(|(operation, step)| entry(operation, operation.heard_at, step)).collect();
+            known.into_iter().map(|(operation, step)| entry(operation, operation.replied_at, step)).collect();
         for operation in operations.iter().filter(|operation| operation.is_unknown()) {
             let step = register.unknown(operation, &seen);
             register.history.extend(step);
@@ -188,12 +188,13 @@ impl Register {
 
     /// Records which revision stored which value.
     fn learn(&mut self, operation: &Operation) {
-        if let Heard::Got { found: Some((value, revision)), .. }
-        | Heard::Applied { replaced: Some((value, revision)), .. } = &operation.heard
+        if let Reply::Got { found: Some((value, revision)), .. }
+        | Reply::Applied { replaced: Some((value, revision)), .. } = &operation.reply
         {
             self.name(*revision, value);
         }
-        if let (Ask::Set { value, .. }, Heard::Applied { revision, .. }) = (&operation.ask, &operation.heard)
+        if let (KeyRequest::Set { value, .. }, Reply::Applied { revision, .. }) =
+            (&operation.ask, &operation.reply)
         {
             self.name(*revision, value);
         }
@@ -227,16 +228,16 @@ impl Register {
     /// An operation with a known outcome; `None` if it says nothing about the register.
     fn known(&mut self, operation: &Operation) -> Option<Step> {
         let certain = |needs, leaves| Some(Step { needs: Some(needs), leaves, may_miss: false });
-        match (&operation.ask, &operation.heard) {
-            (Ask::Get { serializable: true }, _) => None,
-            (_, Heard::Got { found, .. }) => certain(self.state(found), None),
-            (Ask::Set { value, .. }, Heard::Applied { replaced, .. }) => {
+        match (&operation.ask, &operation.reply) {
+            (KeyRequest::Get { serializable: true }, _) => None,
+            (_, Reply::Got { found, .. }) => certain(self.state(found), None),
+            (KeyRequest::Set { value, .. }, Reply::Applied { replaced, .. }) => {
                 let (needs, leaves) = (self.state(replaced), self.number(value));
                 certain(needs, Some(leaves))
             }
-            (_, Heard::Applied { replaced, .. }) => certain(self.state(replaced), Some(None)),
-            (_, Heard::Mismatch { found }) => certain(self.state_at(*found)?, None),
-            (_, Heard::Refused { .. } | Heard::Unknown { .. }) => None,
+            (_, Reply::Applied { replaced, .. }) => certain(self.state(replaced), Some(None)),
+            (_, Reply::Mismatch { found }) => certain(self.state_at(*found)?, None),
+            (_, Reply::Refused { .. } | Reply::Unknown { .. }) => None,
         }
     }
 
@@ -247,9 +248,9 @@ impl Register {
         seen: &BTreeMap<State, Vec<(i64, i64)>>,
     ) -> Option<porcupine_rs::Operation<RegisterModel>> {
         let (leaves, only_if) = match &operation.ask {
-            Ask::Get { .. } => return None,
-            Ask::Set { value, only_if } => (self.number(value), only_if),
-            Ask::Delete { only_if } => (None, only_if),
+            KeyRequest::Get { .. } => return None,
+            KeyRequest::Set { value, only_if } => (self.number(value), only_if),
+            KeyRequest::Delete { only_if } => (None, only_if),
         };
         let seen = seen.get(&leaves)?;
         let needs = match only_if {
@@ -257,13 +258,13 @@ impl Register {
             None => None,
         };
         if leaves.is_some() {
-            let first_heard = seen.iter().map(|(_, heard_at)| *heard_at).min()?;
+            let first_reply = seen.iter().map(|(_, replied_at)| *replied_at).min()?;
             let step = Step { needs, leaves: Some(leaves), may_miss: false };
             // If its value was seen before it was sent, nothing can explain that: the operation comes too
             // late in any case.
-            return Some(entry(operation, first_heard.max(operation.asked_at), step));
+            return Some(entry(operation, first_reply.max(operation.asked_at), step));
         }
-        let explains = seen.iter().any(|(_, heard_at)| *heard_at >= operation.asked_at);
+        let explains = seen.iter().any(|(_, replied_at)| *replied_at >= operation.asked_at);
         explains.then(|| entry(operation, i64::MAX, Step { needs, leaves: Some(None), may_miss: true }))
     }
 }
@@ -273,53 +274,55 @@ fn entry(operation: &Operation, return_time: i64, op: Step) -> porcupine_rs::Ope
     porcupine_rs::Operation { client_id, call_time: operation.asked_at, return_time, op, metadata: None }
 }
 
-fn search(key: &str, operations: &[&Operation], register: &Register) -> Option<Complaint> {
+fn search(key: &str, operations: &[&Operation], register: &Register) -> Option<Violation> {
     match porcupine_rs::check_operations_timeout(&register.history, SEARCH_TIME) {
         CheckResult::Ok => None,
         CheckResult::Illegal => {
-            Some(complaint(Kind::NotLinearizable, key, "no order explains this history", operations))
+            Some(violation(Kind::NotLinearizable, key, "no order explains this history", operations))
         }
         CheckResult::Unknown => {
-            Some(complaint(Kind::Undecided, key, "the search for an order took too long", operations))
+            Some(violation(Kind::Undecided, key, "the search for an order took too long", operations))
         }
     }
 }
 
 /// An acknowledged Set that is the only write of its key must be found by every later linearizable read.
-fn lost(key: &str, operations: &[&Operation]) -> Option<Complaint> {
+fn lost(key: &str, operations: &[&Operation]) -> Option<Violation> {
     let mut writes = operations.iter().filter(|operation| operation.is_write() && operation.counts());
     let (write, None) = (writes.next()?, writes.next()) else { return None };
-    let (Ask::Set { value, .. }, Heard::Applied { .. }) = (&write.ask, &write.heard) else { return None };
-    let missed = operations.iter().any(|read| match (&read.ask, &read.heard) {
-        (Ask::Get { serializable: false }, Heard::Got { found, .. }) => {
-            read.asked_at > write.heard_at && found.as_ref().map(|(found, _)| found) != Some(value)
+    let (KeyRequest::Set { value, .. }, Reply::Applied { .. }) = (&write.ask, &write.reply) else {
+        return None;
+    };
+    let missed = operations.iter().any(|read| match (&read.ask, &read.reply) {
+        (KeyRequest::Get { serializable: false }, Reply::Got { found, .. }) => {
+            read.asked_at > write.replied_at && found.as_ref().map(|(found, _)| found) != Some(value)
         }
         _ => false,
     });
-    missed.then(|| complaint(Kind::Lost, key, "an acknowledged write was lost", operations))
+    missed.then(|| violation(Kind::Lost, key, "an acknowledged write was lost", operations))
 }
 
 /// A read at some revision must show at least the writes that are known up to that revision. This holds for
 /// serializable reads, too.
-fn stale_for_their_revision(key: &str, operations: &[&Operation], register: &Register) -> Option<Complaint> {
-    let deleted = operations.iter().filter_map(|operation| match (&operation.ask, &operation.heard) {
-        (Ask::Delete { .. }, Heard::Applied { replaced: Some(_), revision }) => Some(*revision),
+fn stale_for_their_revision(key: &str, operations: &[&Operation], register: &Register) -> Option<Violation> {
+    let deleted = operations.iter().filter_map(|operation| match (&operation.ask, &operation.reply) {
+        (KeyRequest::Delete { .. }, Reply::Applied { replaced: Some(_), revision }) => Some(*revision),
         _ => None,
     });
     let writes: BTreeSet<u64> = register.values.keys().copied().chain(deleted).collect();
     // If no client received the response of a Delete, its revision is not known.
     let may_be_deleted = operations.iter().any(|operation| {
-        matches!((&operation.ask, &operation.heard), (Ask::Delete { .. }, Heard::Unknown { .. }))
+        matches!((&operation.ask, &operation.reply), (KeyRequest::Delete { .. }, Reply::Unknown { .. }))
     });
     operations.iter().find_map(|operation| {
-        let Heard::Got { found, revision } = &operation.heard else { return None };
+        let Reply::Got { found, revision } = &operation.reply else { return None };
         let newest = writes.range(..=*revision).next_back().copied().unwrap_or(0);
         let fits = match found {
             Some((_, mod_revision)) => *mod_revision == newest,
             None => may_be_deleted || !register.values.contains_key(&newest),
         };
         let why = format!("a response at revision {revision} does not match the write at {newest}");
-        (!fits).then(|| complaint(Kind::BackInTime, key, &why, &[*operation]))
+        (!fits).then(|| violation(Kind::BackInTime, key, &why, &[*operation]))
     })
 }
 
@@ -328,31 +331,31 @@ fn stale_for_their_revision(key: &str, operations: &[&Operation], register: &Reg
 
 /// The revision of an effective write, which no other write may have.
 fn own_revision(operation: &Operation) -> Option<u64> {
-    match (&operation.ask, &operation.heard) {
-        (Ask::Set { .. }, Heard::Applied { revision, .. })
-        | (Ask::Delete { .. }, Heard::Applied { revision, replaced: Some(_) }) => Some(*revision),
+    match (&operation.ask, &operation.reply) {
+        (KeyRequest::Set { .. }, Reply::Applied { revision, .. })
+        | (KeyRequest::Delete { .. }, Reply::Applied { revision, replaced: Some(_) }) => Some(*revision),
         _ => None,
     }
 }
 
-fn revisions_that_name_two_writes(operations: &[Operation]) -> Vec<Complaint> {
+fn revisions_that_name_two_writes(operations: &[Operation]) -> Vec<Violation> {
     let mut writes: BTreeMap<u64, &Operation> = BTreeMap::new();
-    let mut complaints = Vec::new();
+    let mut violations = Vec::new();
     for operation in operations {
         let Some(revision) = own_revision(operation) else { continue };
         if let Some(other) = writes.insert(revision, operation) {
             let why = format!("two writes have the revision {revision}");
-            complaints.push(complaint(Kind::Revision, &operation.key, &why, &[other, operation]));
+            violations.push(violation(Kind::Revision, &operation.key, &why, &[other, operation]));
         }
     }
-    complaints
+    violations
 }
 
 /// A linearizable response has a revision no older than any received before its request was sent.
-fn linearizable_answers_from_the_past(operations: &[Operation]) -> Option<Complaint> {
-    let linearizable = operations.iter().filter_map(|operation| match (&operation.ask, &operation.heard) {
-        (Ask::Get { serializable: true }, _) => None,
-        (_, Heard::Got { revision, .. } | Heard::Applied { revision, .. }) => Some((operation, *revision)),
+fn linearizable_answers_from_the_past(operations: &[Operation]) -> Option<Violation> {
+    let linearizable = operations.iter().filter_map(|operation| match (&operation.ask, &operation.reply) {
+        (KeyRequest::Get { serializable: true }, _) => None,
+        (_, Reply::Got { revision, .. } | Reply::Applied { revision, .. }) => Some((operation, *revision)),
         _ => None,
     });
     went_back(linearizable.collect(), "anywhere")
@@ -360,32 +363,32 @@ fn linearizable_answers_from_the_past(operations: &[Operation]) -> Option<Compla
 
 /// Within one life of a node its map only advances. The response to a write is not read from the map of the
 /// node asked.
-fn reads_that_went_back(operations: &[Operation]) -> Vec<Complaint> {
-    let mut lives: BTreeMap<(usize, u64), Vec<(&Operation, u64)>> = BTreeMap::new();
+fn reads_that_went_back(operations: &[Operation]) -> Vec<Violation> {
+    let mut by_generation: BTreeMap<(usize, u64), Vec<(&Operation, u64)>> = BTreeMap::new();
     for operation in operations {
-        if let (Some(life), Heard::Got { revision, .. }) = (operation.life, &operation.heard) {
-            lives.entry((operation.node, life)).or_default().push((operation, *revision));
+        if let (Some(generation), Reply::Got { revision, .. }) = (operation.generation, &operation.reply) {
+            by_generation.entry((operation.node, generation)).or_default().push((operation, *revision));
         }
     }
-    lives.into_values().filter_map(|reads| went_back(reads, "in this life of the node")).collect()
+    by_generation.into_values().filter_map(|reads| went_back(reads, "in this life of the node")).collect()
 }
 
-fn went_back(answers: Vec<(&Operation, u64)>, scope: &str) -> Option<Complaint> {
+fn went_back(answers: Vec<(&Operation, u64)>, scope: &str) -> Option<Violation> {
     let mut by_asked = answers.clone();
     by_asked.sort_by_key(|(operation, _)| operation.asked_at);
-    let mut by_heard = answers.into_iter().collect::<Vec<_>>();
-    by_heard.sort_by_key(|(operation, _)| operation.heard_at);
-    let mut heard = by_heard.into_iter().peekable();
+    let mut by_reply_time = answers.into_iter().collect::<Vec<_>>();
+    by_reply_time.sort_by_key(|(operation, _)| operation.replied_at);
+    let mut reply = by_reply_time.into_iter().peekable();
     let mut newest: Option<(&Operation, u64)> = None;
     for (operation, revision) in by_asked {
-        while let Some(earlier) = heard.next_if(|(earlier, _)| earlier.heard_at < operation.asked_at) {
+        while let Some(earlier) = reply.next_if(|(earlier, _)| earlier.replied_at < operation.asked_at) {
             if newest.is_none_or(|(_, newest)| earlier.1 > newest) {
                 newest = Some(earlier);
             }
         }
         if let Some((earlier, newest)) = newest.filter(|(_, newest)| *newest > revision) {
             let why = format!("a response at revision {revision}, although {newest} had been seen {scope}");
-            return Some(complaint(Kind::BackInTime, &operation.key, &why, &[earlier, operation]));
+            return Some(violation(Kind::BackInTime, &operation.key, &why, &[earlier, operation]));
         }
     }
     None

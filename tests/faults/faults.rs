@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::bench::Bench;
 use crate::links::Gate;
-use crate::support::{PATIENCE, pause};
+use crate::support::{TIMEOUT, pause};
 
 /// How long links stay cut and nodes frozen, in milliseconds. Nodes wait 1000 to 1500 ms for a leader before
 /// they elect another.
@@ -169,17 +169,17 @@ async fn lasts(chance: &mut Chance, (low, high): (u64, u64)) -> String {
 async fn deposed(bench: &Bench, old: usize, chance: &mut Chance) -> String {
     let begun = Instant::now();
     loop {
-        for (place, node) in bench.cluster.nodes.iter().enumerate().filter(|(place, _)| *place != old) {
+        for (index, node) in bench.cluster.nodes.iter().enumerate().filter(|(index, _)| *index != old) {
             if node.status().await.is_ok_and(|status| status.role == "leader") {
                 let elected_ms = begun.elapsed().as_millis();
                 return format!(
                     "n{} leads after {elected_ms} ms, {} more",
-                    place + 1,
+                    index + 1,
                     lasts(chance, DEPOSED_MS).await
                 );
             }
         }
-        assert!(begun.elapsed() < PATIENCE, "no node takes over from n{}", old + 1);
+        assert!(begun.elapsed() < TIMEOUT, "no node takes over from n{}", old + 1);
         pause().await;
     }
 }
@@ -187,14 +187,14 @@ async fn deposed(bench: &Bench, old: usize, chance: &mut Chance) -> String {
 async fn restart_all(bench: &mut Bench, chance: &mut Chance) -> String {
     let mut order: Vec<usize> = (0..bench.cluster.nodes.len()).collect();
     chance.shuffle(&mut order);
-    for place in &order {
-        let node = &mut bench.cluster.nodes[*place];
+    for index in &order {
+        let node = &mut bench.cluster.nodes[*index];
         let status = block_in_place(|| node.terminate());
         assert!(status.success(), "{} ends with {status}\n{}", node.name, node.log_tail());
         node.start();
         node.eventually_gets("back", |_| true).await;
     }
-    let names: Vec<_> = order.iter().map(|place| format!("n{}", place + 1)).collect();
+    let names: Vec<_> = order.iter().map(|index| format!("n{}", index + 1)).collect();
     names.join(", ")
 }
 
@@ -231,7 +231,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
     std::fs::remove_dir_all(&node.data_dir).expect("the directory was there");
     let others = bench.cluster.nodes.iter().filter(|node| node.name != name);
     let endpoints = others.map(|node| format!("127.0.0.1:{}", node.client_port)).collect();
-    let options = Options { endpoints, command_timeout: PATIENCE, ..Options::default() };
+    let options = Options { endpoints, command_timeout: TIMEOUT, ..Options::default() };
     let client = Client::new(&options).expect("addresses");
     let old = until_listed(&client, &name, |member| member.pinned).await;
 
@@ -244,7 +244,7 @@ async fn replace(bench: &mut Bench, gone: usize, chance: &mut Chance) -> String 
         // The others may have to elect a leader first.
         let begun = Instant::now();
         while let Err(error) = client.member_change(step.clone()).await {
-            assert!(begun.elapsed() < PATIENCE, "{name} cannot be replaced: {error}");
+            assert!(begun.elapsed() < TIMEOUT, "{name} cannot be replaced: {error}");
             pause().await;
         }
     }
@@ -265,7 +265,7 @@ async fn until_listed(client: &Client, name: &str, wanted: impl Fn(&v1::Member) 
         {
             return member;
         }
-        assert!(begun.elapsed() < PATIENCE, "{name} is not as wanted");
+        assert!(begun.elapsed() < TIMEOUT, "{name} is not as wanted");
         pause().await;
     }
 }
@@ -286,12 +286,12 @@ fn draw_gates(bench: &Bench, chance: &mut Chance) {
 async fn mix(bench: &mut Bench, chance: &mut Chance) -> String {
     let (mut done, mut frozen) = (Vec::new(), BTreeSet::new());
     for _ in 0..chance.between(4, 8) {
-        let place = chance.index(bench.cluster.nodes.len());
-        let node = &mut bench.cluster.nodes[place];
+        let index = chance.index(bench.cluster.nodes.len());
+        let node = &mut bench.cluster.nodes[index];
         let name = node.name.clone();
         done.push(match chance.below(5) {
             0 if node.is_started() => {
-                frozen.remove(&place);
+                frozen.remove(&index);
                 node.kill();
                 format!("{name} killed")
             }
@@ -299,17 +299,17 @@ async fn mix(bench: &mut Bench, chance: &mut Chance) -> String {
                 node.start();
                 format!("{name} started")
             }
-            1 if node.is_started() && frozen.insert(place) => {
+            1 if node.is_started() && frozen.insert(index) => {
                 node.freeze();
                 format!("{name} frozen")
             }
             1 if node.is_started() => {
-                frozen.remove(&place);
+                frozen.remove(&index);
                 node.thaw();
                 format!("{name} thawed")
             }
             2 => {
-                bench.links.part(&[place], chance.pick(&[Gate::Pass, Gate::Hold, Gate::Cut]));
+                bench.links.part(&[index], chance.pick(&[Gate::Pass, Gate::Hold, Gate::Cut]));
                 format!("gates of {name} set")
             }
             _ => {

@@ -32,21 +32,21 @@ async fn connected() -> (Links, TcpStream, TcpStream) {
     let handshake = handshake("n1", 4711);
     dialler.write_all(&handshake).await.expect("taken");
     let (mut reached, _) = listener.accept().await.expect("a connection");
-    let mut heard = vec![0; handshake.len()];
-    reached.read_exact(&mut heard).await.expect("it arrives");
-    assert_eq!(heard, handshake, "the bytes arrive unchanged");
+    let mut received = vec![0; handshake.len()];
+    reached.read_exact(&mut received).await.expect("it arrives");
+    assert_eq!(received, handshake, "the bytes arrive unchanged");
     (links, dialler, reached)
 }
 
-async fn arrives(from: &mut TcpStream, to: &mut TcpStream, word: &[u8]) {
-    from.write_all(word).await.expect("taken");
-    hears(to, word).await;
+async fn arrives(from: &mut TcpStream, to: &mut TcpStream, bytes: &[u8]) {
+    from.write_all(bytes).await.expect("taken");
+    expect_bytes(to, bytes).await;
 }
 
-async fn hears(end: &mut TcpStream, word: &[u8]) {
-    let mut heard = vec![0; word.len()];
-    end.read_exact(&mut heard).await.expect("it arrives");
-    assert_eq!(heard, word);
+async fn expect_bytes(end: &mut TcpStream, bytes: &[u8]) {
+    let mut received = vec![0; bytes.len()];
+    end.read_exact(&mut received).await.expect("it arrives");
+    assert_eq!(received, bytes);
 }
 
 fn nothing_for(end: &TcpStream) {
@@ -62,14 +62,14 @@ async fn a_held_gate_stops_one_direction_and_loses_nothing() {
     arrives(&mut reached, &mut dialler, b"the other direction").await;
     nothing_for(&reached);
     links.heal();
-    hears(&mut reached, b"held").await;
+    expect_bytes(&mut reached, b"held").await;
 
     links.set(1, 0, Gate::Hold);
     reached.write_all(b"an answer").await.expect("taken");
     arrives(&mut dialler, &mut reached, b"a request").await;
     nothing_for(&dialler);
     links.heal();
-    hears(&mut dialler, b"an answer").await;
+    expect_bytes(&mut dialler, b"an answer").await;
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ pub(crate) type Found = Option<(String, u64)>;
 
 /// A request for one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum KeyRequest {
     /// Reads.
     Get { serializable: bool },
     /// Stores a value that no other request stores, if the key's mod_revision is `only_if`. 0 means: if it
@@ -20,7 +20,7 @@ pub(crate) enum Ask {
 
 /// What a client received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum Reply {
     /// The result of a read, and the revision of the map that it was read from.
     Got { found: Found, revision: u64 },
     /// The write was applied and replaced this. The revision is its own, or that of the map for a Delete
@@ -41,65 +41,65 @@ pub(crate) struct Operation {
     /// The node that was asked, counted from 0.
     pub(crate) node: usize,
     /// The life of that node that responded; `None` if it was restarted meanwhile.
-    pub(crate) life: Option<u64>,
+    pub(crate) generation: Option<u64>,
     /// The way it was sent: "gRPC", "Txn", "HTTP" or "List".
     pub(crate) by: &'static str,
     pub(crate) key: String,
-    pub(crate) ask: Ask,
-    pub(crate) heard: Heard,
+    pub(crate) ask: KeyRequest,
+    pub(crate) reply: Reply,
     /// Nanoseconds on the run's clock.
     pub(crate) asked_at: i64,
     /// Nanoseconds on the run's clock.
-    pub(crate) heard_at: i64,
+    pub(crate) replied_at: i64,
 }
 
 impl Operation {
     pub(crate) fn is_write(&self) -> bool {
-        !matches!(self.ask, Ask::Get { .. })
+        !matches!(self.ask, KeyRequest::Get { .. })
     }
 
     /// Whether it may have reached the node: it was answered, or its outcome is unknown.
     pub(crate) fn counts(&self) -> bool {
-        !matches!(self.heard, Heard::Refused { .. })
+        !matches!(self.reply, Reply::Refused { .. })
     }
 
     pub(crate) fn is_acknowledged_write(&self) -> bool {
-        self.is_write() && matches!(self.heard, Heard::Applied { .. })
+        self.is_write() && matches!(self.reply, Reply::Applied { .. })
     }
 
     pub(crate) fn is_unknown(&self) -> bool {
-        matches!(self.heard, Heard::Unknown { .. })
+        matches!(self.reply, Reply::Unknown { .. })
     }
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |at: i64| format!("{:.3}", at as f64 / 1e6);
-        let (asked, heard) = (ms(self.asked_at), ms(self.heard_at));
+        let (asked, reply) = (ms(self.asked_at), ms(self.replied_at));
         let Self { client, node, by, key, .. } = self;
-        write!(out, "{asked:>12} to {heard:>12} ms  client {client:>2} at n{} ({by}): {key}: ", node + 1)?;
+        write!(out, "{asked:>12} to {reply:>12} ms  client {client:>2} at n{} ({by}): {key}: ", node + 1)?;
         let condition = |only_if: &Option<u64>| match only_if {
             Some(revision) => format!(" if mod_revision is {revision}"),
             None => String::new(),
         };
         match &self.ask {
-            Ask::Get { serializable: false } => write!(out, "Get")?,
-            Ask::Get { serializable: true } => write!(out, "serializable Get")?,
-            Ask::Set { value, only_if } => write!(out, "Set {}{}", short(value), condition(only_if))?,
-            Ask::Delete { only_if } => write!(out, "Delete{}", condition(only_if))?,
+            KeyRequest::Get { serializable: false } => write!(out, "Get")?,
+            KeyRequest::Get { serializable: true } => write!(out, "serializable Get")?,
+            KeyRequest::Set { value, only_if } => write!(out, "Set {}{}", short(value), condition(only_if))?,
+            KeyRequest::Delete { only_if } => write!(out, "Delete{}", condition(only_if))?,
         }
         let shown = |found: &Found| match found {
             Some((value, revision)) => format!("{} of revision {revision}", short(value)),
             None => "no such key".to_owned(),
         };
-        match &self.heard {
-            Heard::Got { found, revision } => write!(out, " -> {} (at revision {revision})", shown(found)),
-            Heard::Applied { replaced, revision } => {
+        match &self.reply {
+            Reply::Got { found, revision } => write!(out, " -> {} (at revision {revision})", shown(found)),
+            Reply::Applied { replaced, revision } => {
                 write!(out, " -> done at revision {revision}, replaced {}", shown(replaced))
             }
-            Heard::Mismatch { found } => write!(out, " -> not done, mod_revision is {found}"),
-            Heard::Refused { why } => write!(out, " -> not done: {why}"),
-            Heard::Unknown { why } => write!(out, " -> unknown: {why}"),
+            Reply::Mismatch { found } => write!(out, " -> not done, mod_revision is {found}"),
+            Reply::Refused { why } => write!(out, " -> not done: {why}"),
+            Reply::Unknown { why } => write!(out, " -> unknown: {why}"),
         }
     }
 }

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Cluster, PATIENCE, pause};
+use crate::support::{Cluster, TIMEOUT, pause};
 
 /// Every key that a holder writes begins with this.
 pub(crate) const HOLDERS: &str = "holders/";
@@ -58,7 +58,7 @@ impl Holders {
             .await
             .is_ok_and(|list| list.leases.is_empty())
         {
-            assert!(begun.elapsed() < PATIENCE, "a lease outlives its holder");
+            assert!(begun.elapsed() < TIMEOUT, "a lease outlives its holder");
             pause().await;
         }
         taken

@@ -56,7 +56,7 @@ struct Gates {
     /// The gate from A to B is at A times the number of nodes, plus B.
     gates: Vec<Switch>,
     /// The positions of nodes by their IDs, from their handshakes, and of new data directories by their incarnations.
-    places: Mutex<BTreeMap<u64, usize>>,
+    indexes: Mutex<BTreeMap<u64, usize>>,
     /// What has passed all of them.
     passed_bytes: AtomicU64,
 }
@@ -74,7 +74,7 @@ impl Links {
         let nodes = peer_ports.len();
         let gates = (0..nodes * nodes).map(|_| watch::Sender::new(Gate::Pass)).collect();
         let gates =
-            Arc::new(Gates { nodes, gates, places: Mutex::default(), passed_bytes: AtomicU64::new(0) });
+            Arc::new(Gates { nodes, gates, indexes: Mutex::default(), passed_bytes: AtomicU64::new(0) });
         let ports = free_ports(nodes);
         let mut proxies = JoinSet::new();
         for (to, (port, peer_port)) in ports.iter().zip(peer_ports).enumerate() {
@@ -86,7 +86,7 @@ impl Links {
 
     /// Sets the gate from one node to another.
     pub(crate) fn set(&self, from: usize, to: usize, gate: Gate) {
-        self.gates.of(from, to).send_replace(gate);
+        self.gates.between(from, to).send_replace(gate);
     }
 
     /// Sets all gates between the nodes in `inside` and the others, in both directions.
@@ -114,7 +114,7 @@ impl Links {
 }
 
 impl Gates {
-    fn of(&self, from: usize, to: usize) -> &Switch {
+    fn between(&self, from: usize, to: usize) -> &Switch {
         &self.gates[from * self.nodes + to]
     }
 
@@ -122,16 +122,16 @@ impl Gates {
     fn sender(&self, bytes: &[u8]) -> Option<usize> {
         let message = first_message(bytes)?;
         let from = Sender::decode(message).ok()?.from;
-        let mut places = self.places.lock().expect("no proxy panicked");
-        if let Some(place) = places.get(&from) {
-            return Some(*place);
+        let mut indexes = self.indexes.lock().expect("no proxy panicked");
+        if let Some(index) = indexes.get(&from) {
+            return Some(*index);
         }
         // A node with a new data directory has no id yet. Its request has the incarnation in the field where others
         // send their id.
         let hello = HandshakeRequest::decode(message).map(|hello| hello.name);
-        let name = hello.or_else(|_| JoinRequest::decode(message).map(|newcomer| newcomer.name));
+        let name = hello.or_else(|_| JoinRequest::decode(message).map(|join| join.name));
         let number: usize = name.ok()?.strip_prefix('n')?.parse().ok()?;
-        places.insert(from, number - 1);
+        indexes.insert(from, number - 1);
         Some(number - 1)
     }
 }
@@ -140,20 +140,20 @@ async fn accept(gates: Arc<Gates>, listener: TcpListener, to: usize, peer_port: 
     let mut connections = JoinSet::new();
     loop {
         let (dialled, _) = listener.accept().await.expect("connections can be taken");
-        connections.spawn(carry(Arc::clone(&gates), dialled, to, peer_port));
+        connections.spawn(proxy(Arc::clone(&gates), dialled, to, peer_port));
         while connections.try_join_next().is_some() {}
     }
 }
 
 /// Carries one connection from the first byte to the last. Its two ends see how it ends.
-async fn carry(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: u16) {
+async fn proxy(gates: Arc<Gates>, mut dialled: TcpStream, to: usize, peer_port: u16) {
     let Ok(mut reached) = TcpStream::connect(("127.0.0.1", peer_port)).await else { return reset(&dialled) };
     // Heartbeats must not wait for more data to send.
     let _ = (dialled.set_nodelay(true), reached.set_nodelay(true));
     let Ok((from, bytes)) = identify(&gates, &mut dialled, &mut reached).await else {
         return reset(&dialled);
     };
-    let (there, back) = (gates.of(from, to), gates.of(to, from));
+    let (there, back) = (gates.between(from, to), gates.between(to, from));
     let carried = async {
         let (from_dialler, to_dialler) = dialled.split();
         let (from_reached, mut to_reached) = reached.split();

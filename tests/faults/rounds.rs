@@ -55,7 +55,7 @@ struct Tally {
     histories: usize,
     files: Files,
     /// Changes that were told to those who watch, and responses with differences.
-    heard: (usize, usize),
+    watched: (usize, usize),
     /// How often somebody has got the lock.
     locked: usize,
 }
@@ -71,24 +71,24 @@ impl Tally {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_fault_loses_an_acknowledged_write_or_shows_the_past() {
+async fn no_fault_loses_an_acknowledged_write_or_causes_a_stale_read() {
     let settings = Settings::from_env();
     let mut tally = Tally::default();
-    for (place, &size) in settings.sizes.iter().enumerate() {
-        let ends = settings.rounds * (place + 1) / settings.sizes.len();
+    for (index, &size) in settings.sizes.iter().enumerate() {
+        let ends = settings.rounds * (index + 1) / settings.sizes.len();
         let mut bench = Bench::start(size).await;
         while tally.rounds < ends {
             round(&settings, &mut bench, &mut tally).await;
         }
         let verdict = bench.conclude().await;
-        judge(&settings, &bench, "the whole run", &verdict);
+        verify(&settings, &bench, "the whole run", &verdict);
         tally.histories += verdict.histories;
         tally.files.add(bench.files());
-        let (changes, differences) = bench.watchers.heard();
-        tally.heard = (tally.heard.0 + changes, tally.heard.1 + differences);
+        let (changes, differences) = bench.watchers.event_counts();
+        tally.watched = (tally.watched.0 + changes, tally.watched.1 + differences);
     }
     assert!(tally.files.written > 0, "no node wrote a database file");
-    assert!(tally.heard.0 > tally.acknowledged, "hardly anybody has watched");
+    assert!(tally.watched.0 > tally.acknowledged, "hardly anybody has watched");
     assert!(tally.locked >= tally.rounds, "hardly anybody has got the lock");
     println!(
         "summary: real faults: {} rounds, {} operations ({} acknowledged writes, {} unknown), {} histories, {} database \
@@ -101,8 +101,8 @@ async fn no_fault_loses_an_acknowledged_write_or_shows_the_past() {
         tally.histories,
         tally.files.written,
         tally.files.installed,
-        tally.heard.0,
-        tally.heard.1,
+        tally.watched.0,
+        tally.watched.1,
         tally.locked
     );
 }
@@ -140,20 +140,20 @@ async fn round(settings: &Settings, bench: &mut Bench, tally: &mut Tally) {
         own.acknowledged,
         own.unknown
     );
-    judge(settings, bench, &format!("round {number} ({})", fault.name()), &verdict);
+    verify(settings, bench, &format!("round {number} ({})", fault.name()), &verdict);
 }
 
 /// Ends the run if anything is wrong, and prints all that is known about it.
-fn judge(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
-    if verdict.complaints.is_empty() {
+fn verify(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
+    if verdict.violations.is_empty() {
         return;
     }
     let history: String = bench.history.iter().map(|operation| format!("{operation}\n")).collect();
     std::fs::write(bench.directory().join("history.txt"), history).expect("there is space for the history");
-    for complaint in &verdict.complaints {
-        eprintln!("{:?}: {}", complaint.kind, complaint.text);
+    for violation in &verdict.violations {
+        eprintln!("{:?}: {}", violation.kind, violation.text);
     }
-    let first = &verdict.complaints[0];
+    let first = &verdict.violations[0];
     let (lost, not_linearizable) = (verdict.count(Kind::Lost), verdict.count(Kind::NotLinearizable));
     panic!(
         "seed {seed}, {what}, {nodes} nodes: {lost} lost, {not_linearizable} not linearizable, {others} other \
@@ -162,7 +162,7 @@ fn judge(settings: &Settings, bench: &Bench, what: &str, verdict: &Verdict) {
          cargo test --test faults",
         seed = settings.seed,
         nodes = bench.cluster.nodes.len(),
-        others = verdict.complaints.len() - lost - not_linearizable,
+        others = verdict.violations.len() - lost - not_linearizable,
         key = first.key,
         rounds = settings.rounds,
         operations = settings.operations,

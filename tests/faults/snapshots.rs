@@ -14,7 +14,7 @@ use crate::support::Cluster;
 /// The pause between two requests: a log grows by some entries meanwhile.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node may take: it may be frozen, or its disk may be.
-const PATIENCE: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks the nodes for database files in turn, until it is dropped.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Snapshots {
         Self(tokio::spawn(async move {
             for port in ports.iter().cycle() {
                 // A node that is down, or whose disk is sick, writes none.
-                let _ = timeout(PATIENCE, ask(*port)).await;
+                let _ = timeout(REQUEST_TIMEOUT, ask(*port)).await;
                 sleep(PAUSE).await;
             }
         }))
@@ -53,8 +53,8 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    pub(crate) fn of(cluster: &Cluster) -> Self {
-        let count = |words| cluster.nodes.iter().map(|node| node.logged(words).len()).sum();
+    pub(crate) fn count(cluster: &Cluster) -> Self {
+        let count = |text| cluster.nodes.iter().map(|node| node.logged(text).len()).sum();
         Self {
             written: count("wrote a database file"),
             installed: count("takes the state from a database file"),

@@ -7,9 +7,9 @@ use lograft::client::{Client, Options};
 use lograft::proto::v1;
 use tokio::time::Instant;
 
-use crate::history::{Ask, Clock, Heard, Operation};
+use crate::history::{Clock, KeyRequest, Operation, Reply};
 use crate::holders::HOLDERS;
-use crate::support::{Cluster, PATIENCE, pause};
+use crate::support::{Cluster, TIMEOUT, pause};
 
 /// The longest attempt at one page: the cluster is healthy.
 const DEADLINE: Duration = Duration::from_secs(10);
@@ -49,23 +49,23 @@ pub(crate) async fn sweep(
                 // On a busy machine a leader may be replaced without any fault.
                 Err(error) => {
                     let node = &cluster.nodes[node];
-                    assert!(begun.elapsed() < PATIENCE, "{}: {error}\n{}", node.name, node.log_tail());
+                    assert!(begun.elapsed() < TIMEOUT, "{}: {error}\n{}", node.name, node.log_tail());
                     pause().await;
                 }
             }
         };
-        let heard_at = clock.now();
+        let replied_at = clock.now();
         let revision = page.header.expect("each response has a header").revision;
         let read = |key: String, found| Operation {
             client: SWEEPER,
             node,
-            life: None,
+            generation: None,
             by: "List",
             key,
-            ask: Ask::Get { serializable: false },
-            heard: Heard::Got { found, revision },
+            ask: KeyRequest::Get { serializable: false },
+            reply: Reply::Got { found, revision },
             asked_at,
-            heard_at,
+            replied_at,
         };
         let last = page.kvs.last().map(|kv| kv.key.clone());
         let here = |key: &&str| {

@@ -3,7 +3,7 @@
 use lograft::proto::v1;
 
 use crate::links::Links;
-use crate::support::{Cluster, Place, free_ports, set_request};
+use crate::support::{Cluster, NodeLayout, free_ports, set_request};
 
 const VALUE_BYTES: u64 = 1 << 20;
 
@@ -11,15 +11,15 @@ const VALUE_BYTES: u64 = 1 << 20;
 async fn a_previous_value_travels_back_from_the_leader_only_if_it_is_asked_for() {
     let (directory, ports) = (tempfile::tempdir().expect("a directory"), free_ports(6));
     let links = Links::start(&ports[3..]).await;
-    let place = |at: usize| Place {
+    let location = |at: usize| NodeLayout {
         data_dir: directory.path().join(format!("n{}", at + 1)),
         log_path: directory.path().join(format!("n{}.log", at + 1)),
         client_port: ports[at],
         peer_port: ports[3 + at],
         advertised_port: links.ports[at],
     };
-    let mut cluster = Cluster::placed((0..3).map(place).collect());
-    cluster.found();
+    let mut cluster = Cluster::with_layouts((0..3).map(location).collect());
+    cluster.bootstrap();
     for node in &mut cluster.nodes {
         // A new leader would send entries again.
         node.flags.push("--election-timeout=10s".to_owned());

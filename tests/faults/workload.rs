@@ -13,9 +13,9 @@ use lograft_fuzzing::chance::Chance;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::doors::Door;
-use crate::history::{Ask, Clock, Heard, Operation};
-use crate::support::{Cluster, PATIENCE, pause};
+use crate::history::{Clock, KeyRequest, Operation, Reply};
+use crate::support::{Cluster, TIMEOUT, pause};
+use crate::transports::Transport;
 
 const SHARED_KEYS: u64 = 200;
 const HOT_KEYS: u64 = 5;
@@ -50,7 +50,7 @@ pub(crate) struct Workload {
 #[derive(Clone)]
 struct Target {
     client_port: u16,
-    lives: Arc<AtomicU64>,
+    start_count: Arc<AtomicU64>,
     taken: Arc<AtomicU64>,
 }
 
@@ -59,7 +59,7 @@ impl Workload {
     pub(crate) fn start(cluster: &Cluster, plan: &Plan) -> Self {
         let targets = cluster.nodes.iter().map(|node| Target {
             client_port: node.client_port,
-            lives: Arc::clone(&node.lives),
+            start_count: Arc::clone(&node.start_count),
             taken: Arc::default(),
         });
         let targets: Vec<_> = targets.collect();
@@ -84,7 +84,7 @@ impl Workload {
             if self.taken() > before.0 {
                 before = (self.taken(), Instant::now());
             }
-            assert!(before.1.elapsed() < PATIENCE, "no more requests are answered");
+            assert!(before.1.elapsed() < TIMEOUT, "no more requests are answered");
             pause().await;
         }
     }
@@ -95,7 +95,7 @@ impl Workload {
         let goals: Vec<_> =
             self.taken.iter().map(|taken| taken.load(Ordering::Relaxed) + operations).collect();
         while self.taken.iter().zip(&goals).any(|(taken, goal)| taken.load(Ordering::Relaxed) < *goal) {
-            assert!(begun.elapsed() < PATIENCE, "not every node serves: {:?} of {goals:?}", self.taken);
+            assert!(begun.elapsed() < TIMEOUT, "not every node serves: {:?} of {goals:?}", self.taken);
             pause().await;
         }
     }
@@ -107,7 +107,7 @@ impl Workload {
         let mut operations = Vec::new();
         for client in self.clients {
             let ended =
-                tokio::time::timeout(PATIENCE, client).await.expect("a client hangs past its deadline");
+                tokio::time::timeout(TIMEOUT, client).await.expect("a client hangs past its deadline");
             operations.extend(ended.expect("a client does not panic"));
         }
         operations
@@ -122,7 +122,7 @@ struct Worker {
     chance: Chance,
     targets: Vec<Target>,
     /// For each node one over gRPC, one over HTTP and one by transactions.
-    doors: Vec<[Door; 3]>,
+    transports: Vec<[Transport; 3]>,
     /// The last known mod_revision of each key; 0: it did not exist.
     known: BTreeMap<String, u64>,
     asked: u64,
@@ -134,18 +134,18 @@ impl Worker {
     fn new(number: usize, plan: &Plan, targets: Vec<Target>) -> Self {
         let mut chance = Chance::new(plan.seed, 1 + number as u64);
         let deadline = Duration::from_millis(chance.between(DEADLINE_MS.0, DEADLINE_MS.1));
-        let doors = targets.iter().map(|target| {
+        let transports = targets.iter().map(|target| {
             let port = target.client_port;
-            [Door::grpc(port, deadline), Door::http(port, deadline), Door::txn(port, deadline)]
+            [Transport::grpc(port, deadline), Transport::http(port, deadline), Transport::txn(port, deadline)]
         });
-        let doors = doors.collect();
+        let transports = transports.collect();
         Self {
             number,
             name: plan.name.clone(),
             clock: plan.clock,
             chance,
             targets,
-            doors,
+            transports,
             known: BTreeMap::new(),
             asked: 0,
             set_once: 0,
@@ -172,35 +172,35 @@ impl Worker {
         self.operations
     }
 
-    async fn ask(&mut self, node: usize, kind: usize, key: String, ask: Ask) -> Operation {
-        let lives = Arc::clone(&self.targets[node].lives);
-        let door = &mut self.doors[node][kind];
-        let (life, asked_at) = (lives.load(Ordering::SeqCst), self.clock.now());
-        let heard = door.ask(&key, &ask).await;
-        let heard_at = self.clock.now();
-        let life = (lives.load(Ordering::SeqCst) == life).then_some(life);
-        let by = door.name();
-        self.learn(&key, &ask, &heard);
-        Operation { client: self.number, node, life, by, key, ask, heard, asked_at, heard_at }
+    async fn ask(&mut self, node: usize, kind: usize, key: String, ask: KeyRequest) -> Operation {
+        let start_count = Arc::clone(&self.targets[node].start_count);
+        let transport = &mut self.transports[node][kind];
+        let (generation, asked_at) = (start_count.load(Ordering::SeqCst), self.clock.now());
+        let reply = transport.ask(&key, &ask).await;
+        let replied_at = self.clock.now();
+        let generation = (start_count.load(Ordering::SeqCst) == generation).then_some(generation);
+        let by = transport.name();
+        self.learn(&key, &ask, &reply);
+        Operation { client: self.number, node, generation, by, key, ask, reply, asked_at, replied_at }
     }
 
-    fn learn(&mut self, key: &str, ask: &Ask, heard: &Heard) {
-        let known = match (ask, heard) {
-            (_, Heard::Got { found, .. }) => found.as_ref().map_or(0, |(_, revision)| *revision),
-            (Ask::Set { .. }, Heard::Applied { revision, .. }) => *revision,
-            (_, Heard::Applied { .. }) => 0,
+    fn learn(&mut self, key: &str, ask: &KeyRequest, reply: &Reply) {
+        let known = match (ask, reply) {
+            (_, Reply::Got { found, .. }) => found.as_ref().map_or(0, |(_, revision)| *revision),
+            (KeyRequest::Set { .. }, Reply::Applied { revision, .. }) => *revision,
+            (_, Reply::Applied { .. }) => 0,
             _ => return,
         };
         self.known.insert(key.to_owned(), known);
     }
 
-    fn draw(&mut self) -> (String, Ask) {
+    fn draw(&mut self) -> (String, KeyRequest) {
         let name = &self.name;
         let key = match self.chance.below(100) {
             0..20 => {
                 self.set_once += 1;
                 let key = format!("{name}/once/{}/{}", self.number, self.set_once);
-                return (key, Ask::Set { value: self.value(), only_if: None });
+                return (key, KeyRequest::Set { value: self.value(), only_if: None });
             }
             20..30 if self.set_once > 0 => {
                 let earlier = self.chance.between(1, self.set_once);
@@ -211,16 +211,16 @@ impl Worker {
             _ => format!("{LASTING}{}", self.chance.below(LASTING_KEYS)),
         };
         if key.contains("/once/") {
-            return (key, Ask::Get { serializable: self.chance.percent(20) });
+            return (key, KeyRequest::Get { serializable: self.chance.percent(20) });
         }
         let known = self.known.get(&key).copied();
         let ask = match (self.chance.below(100), known) {
-            (0..40, _) => Ask::Get { serializable: false },
-            (40..52, _) => Ask::Get { serializable: true },
-            (52..75, Some(known)) => Ask::Set { value: self.value(), only_if: Some(known) },
-            (75..78, Some(known)) => Ask::Delete { only_if: Some(known) },
-            (78..82, _) => Ask::Delete { only_if: None },
-            _ => Ask::Set { value: self.value(), only_if: None },
+            (0..40, _) => KeyRequest::Get { serializable: false },
+            (40..52, _) => KeyRequest::Get { serializable: true },
+            (52..75, Some(known)) => KeyRequest::Set { value: self.value(), only_if: Some(known) },
+            (75..78, Some(known)) => KeyRequest::Delete { only_if: Some(known) },
+            (78..82, _) => KeyRequest::Delete { only_if: None },
+            _ => KeyRequest::Set { value: self.value(), only_if: None },
         };
         (key, ask)
     }

@@ -373,7 +373,7 @@ fn beside_attackers(bear_all: impl AsyncFnOnce(&Handle)) {
 }
 
 #[test]
-fn a_node_bears_every_attack_and_serves_a_normal_client_beside_it() {
+fn a_node_withstands_every_attack_and_keeps_serving_a_normal_client() {
     beside_attackers(bear_all);
 }
 
@@ -404,14 +404,14 @@ async fn bear_all(attackers: &Handle) {
 }
 
 #[test]
-fn a_node_with_tls_bears_floods_of_handshakes() {
+fn a_node_with_tls_withstands_handshake_floods() {
     beside_attackers(async |attackers| {
         let data = tempfile::tempdir().expect("a directory");
         // A single node needs no election, however slow it is.
         let request_timeout = format!("{}s", STARVED.as_secs());
         let flags = ["--tls", "--nodes", "1", "--", "--request-timeout", &request_timeout];
         let cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &flags);
-        cluster.says("the cluster is ready", 0).await;
+        cluster.wait_for_log("the cluster is ready", 0).await;
         let certs = cluster.dir.join("certs");
         let connect = || {
             let endpoints = vec![format!("https://127.0.0.1:{}", cluster.base)];

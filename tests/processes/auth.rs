@@ -6,7 +6,7 @@ use lograft_client::{Client, Error, Options, TlsFiles, v1};
 use tokio::time::Instant;
 
 use crate::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, PATIENCE, pause, run};
+use crate::support::{Cluster, TIMEOUT, pause, run};
 
 const VALUE: &str = "a-value-that-nobody-may-log";
 
@@ -51,10 +51,10 @@ async fn write(client: &Client, key: &str) -> Result<u64, Error> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
+async fn a_permission_revoked_under_load_is_denied_on_every_node_at_once() {
     let data = tempfile::tempdir().expect("a directory");
     let cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     let mut bench = Bench { cluster };
     bench.admin(&["role", "set", "all", "--read", "", "--write", "", "--operator"]);
     bench.admin(&["user", "set", "admin", "all"]);
@@ -72,7 +72,7 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
     }
     let mut watch = clients[1].watch(v1::WatchRequest { prefix: "app/".to_owned(), ..Default::default() });
     watch.next().await.expect("ann may watch");
-    let lock = clients[2].lock("app/lock", 100 * PATIENCE).await.expect("it is free");
+    let lock = clients[2].lock("app/lock", 100 * TIMEOUT).await.expect("it is free");
 
     let load = clients.iter().cloned().map(|client| {
         tokio::spawn(async move {
@@ -101,13 +101,13 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
         assert!(last > 0 && last <= revoked, "a write at {last}, after the right was gone at {revoked}");
     }
     bench.admin(&["del", lock.key()]);
-    tokio::time::timeout(PATIENCE, lock.lost()).await.expect("who may not see their lock has lost it");
+    tokio::time::timeout(TIMEOUT, lock.lost()).await.expect("who may not see their lock has lost it");
     bench.admin(&["set", "app/after", VALUE]);
     let denied = loop {
         match watch.next().await {
-            Ok(news) => {
-                let late = news.events.iter().filter_map(|event| event.kv.as_ref());
-                assert!(late.into_iter().all(|kv| kv.mod_revision <= revoked), "{news:?}");
+            Ok(response) => {
+                let late = response.events.iter().filter_map(|event| event.kv.as_ref());
+                assert!(late.into_iter().all(|kv| kv.mod_revision <= revoked), "{response:?}");
             }
             Err(error) => break error,
         }
@@ -133,7 +133,7 @@ async fn a_right_that_is_taken_away_under_load_is_gone_on_every_node_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_can_start_a_member_gets_in_without_a_token() {
+async fn an_operator_who_can_start_a_member_gets_access_without_a_token() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     let endpoint = format!("127.0.0.1:{}", node.client_port);
@@ -149,12 +149,12 @@ async fn whoever_can_start_a_member_gets_in_without_a_token() {
     node.kill();
     let audit = node.data_dir.with_extension("audit");
     let usual = node.flags.clone();
-    node.flags.extend(["--disable-rights".to_owned(), format!("--audit-log={}", audit.display())]);
+    node.flags.extend(["--disable-auth".to_owned(), format!("--audit-log={}", audit.display())]);
     node.start();
     node.eventually_logs("rights are not checked any more").await;
     node.set("a", "2").await.expect("everybody may do everything");
     let noted = fs::read_to_string(audit).expect("a log");
-    assert!(noted.contains(r#""user":null,"change":"auth disable","of":"--disable-rights""#), "{noted}");
+    assert!(noted.contains(r#""user":null,"change":"auth disable","request":"--disable-auth""#), "{noted}");
     node.terminate();
     node.flags = usual;
     node.start();
@@ -200,7 +200,7 @@ async fn a_quota_holds_also_after_a_backup_and_a_restart() {
     node.eventually_logs("listening").await;
     let begun = Instant::now();
     while ran(&[&["del", "app/a"][..], &by_web].concat()).0 != 0 {
-        assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         pause().await;
     }
     assert_eq!((set("app/b").0, set("app/c").0 != 0), (0, true), "there is room for one");

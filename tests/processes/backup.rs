@@ -8,7 +8,7 @@ use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use tokio::time::Instant;
 
-use crate::support::{Cluster, Node, PATIENCE, pause, program, run};
+use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 const KEYS: usize = 300;
 
@@ -46,7 +46,7 @@ fn restore(node: &Node, file: &Path) -> (i32, String, String) {
     run(&arguments)
 }
 
-fn database_file(dir: &Path) -> PathBuf {
+fn snapshot_file(dir: &Path) -> PathBuf {
     let listed = fs::read_dir(dir).expect("a data directory");
     let mut paths = listed.map(|item| item.expect("an item").path());
     paths.find(|path| path.extension().is_some_and(|extension| extension == "db")).expect("a database file")
@@ -74,7 +74,7 @@ async fn a_cluster_that_was_deleted_is_restored_with_every_key_and_revision() {
         assert_eq!((code, errors.as_str()), (0, ""));
         assert!(out.contains(&format!("revision {revision}")), "{out}");
     }
-    let files = cluster.nodes.iter().map(|node| fs::read(database_file(&node.data_dir)).expect("readable"));
+    let files = cluster.nodes.iter().map(|node| fs::read(snapshot_file(&node.data_dir)).expect("readable"));
     let files: Vec<_> = files.collect();
     assert!(files.iter().all(|file| *file == files[0]), "each node restores the same bytes");
 
@@ -110,7 +110,7 @@ async fn a_node_that_was_restored_alone_does_not_start_as_one_of_three() {
         0
     );
     let mut serve = tokio::process::Command::new(program());
-    let ended = tokio::time::timeout(PATIENCE, serve.args(node.arguments()).kill_on_drop(true).output());
+    let ended = tokio::time::timeout(TIMEOUT, serve.args(node.arguments()).kill_on_drop(true).output());
     let errors = ended.await.expect("it ends").expect("it starts").stderr;
     let errors = String::from_utf8_lossy(&errors);
     assert!(errors.contains("lists n2, and the backup was restored for a cluster without it"), "{errors}");
@@ -149,7 +149,7 @@ async fn pitfall_101_an_unwiped_node_cannot_join_the_restored_cluster() {
         if refused.contains("from n3 (has not restored this backup") && !refused.contains("n2") {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "{refused}");
+        assert!(begun.elapsed() < TIMEOUT, "{refused}");
         pause().await;
     }
     cluster.nodes[2].terminate();
@@ -183,7 +183,7 @@ async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_r
     let admin = |arguments: &[&str]| run(&[arguments, &[&endpoints, "--token-file", EARLY_TOKEN]].concat());
     let begun = Instant::now();
     while admin(&["get", "plain"]).0 != 0 {
-        assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         pause().await;
     }
     let output = |arguments: &[&str]| {
@@ -210,14 +210,14 @@ async fn a_backup_of_an_earlier_version_is_restored_with_keys_leases_users_and_r
 }
 
 /// Runs the program with this file as its stdin.
-fn fed(file: &Path, arguments: &[&str]) -> (Option<i32>, String) {
+fn run_with_stdin(file: &Path, arguments: &[&str]) -> (Option<i32>, String) {
     let stdin = fs::File::open(file).expect("readable");
     let output = Command::new(program()).args(arguments).stdin(stdin).output().expect("the program runs");
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).expect("text"))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_that_passed_through_pipes_is_verified_and_restored_and_says_when_it_was_taken() {
+async fn a_piped_backup_is_verified_and_restored_and_reports_when_it_was_taken() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     node.set("key", "value").await.expect("acknowledged");
@@ -228,22 +228,25 @@ async fn a_backup_that_passed_through_pipes_is_verified_and_restored_and_says_wh
         .stdout(fs::File::create(&file).expect("a file"))
         .output();
     assert!(output.expect("the program runs").status.success());
-    let (code, said) = fed(&file, &["verify", "-"]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.starts_with("stdin: database file, whole") && said.contains(", taken 20"), "{said}");
+    let (code, reported) = run_with_stdin(&file, &["verify", "-"]);
+    assert_eq!(code, Some(0), "{reported}");
+    assert!(
+        reported.starts_with("stdin: database file, whole") && reported.contains(", taken 20"),
+        "{reported}"
+    );
     let data_dir = dir.path().join("n1").display().to_string();
-    let (code, said) = fed(&file, &["restore", "-", "--name=n1", "--data-dir", &data_dir]);
-    assert_eq!(code, Some(0), "{said}");
-    assert!(said.contains("keys 1, taken 20"), "{said}");
+    let (code, reported) = run_with_stdin(&file, &["restore", "-", "--name=n1", "--data-dir", &data_dir]);
+    assert_eq!(code, Some(0), "{reported}");
+    assert!(reported.contains("keys 1, taken 20"), "{reported}");
     assert_eq!(run(&["verify", &data_dir]).0, 0);
-    let restored = database_file(Path::new(&data_dir));
-    let (code, said) = fed(&restored, &["restore", "-", "--name=n1", "--data-dir", &data_dir]);
-    assert!(code == Some(3) && said.contains("copy the backup to another directory"), "{said}");
+    let restored = snapshot_file(Path::new(&data_dir));
+    let (code, reported) = run_with_stdin(&restored, &["restore", "-", "--name=n1", "--data-dir", &data_dir]);
+    assert!(code == Some(3) && reported.contains("copy the backup to another directory"), "{reported}");
     assert!(restored.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_reads_nothing_keeps_no_place_and_a_full_pipe_is_no_backup() {
+async fn a_stalled_client_loses_its_backup_slot_and_a_full_pipe_fails_the_backup() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     for key in 0..40 {
@@ -260,7 +263,7 @@ async fn a_client_that_reads_nothing_keeps_no_place_and_a_full_pipe_is_no_backup
     // Nobody reads these streams, and nobody hangs up.
     let begun = Instant::now();
     while cluster.backup(v1::BackupRequest::default()).await.is_err() {
-        assert!(begun.elapsed() < PATIENCE, "a stalled receiver keeps its place for ever");
+        assert!(begun.elapsed() < TIMEOUT, "a stalled receiver keeps its place for ever");
         pause().await;
     }
     assert!(!node.logged("backup aborted").is_empty(), "{}", node.log_tail());
@@ -270,8 +273,8 @@ async fn a_client_that_reads_nothing_keeps_no_place_and_a_full_pipe_is_no_backup
     let mut reader = command.spawn().expect("the program runs");
     drop(reader.stdout.take());
     let output = reader.wait_with_output().expect("it ends");
-    let said = String::from_utf8(output.stderr).expect("text");
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("not whole") && said.lines().count() == 1, "{said}");
+    let reported = String::from_utf8(output.stderr).expect("text");
+    assert_eq!(output.status.code(), Some(1), "{reported}");
+    assert!(reported.contains("not whole") && reported.lines().count() == 1, "{reported}");
     drop(stalled);
 }

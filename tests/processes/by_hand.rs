@@ -25,7 +25,7 @@ async fn send(
 #[tokio::test]
 async fn appends_are_answered_although_their_stream_ended_at_once() {
     let mut cluster = Cluster::new(3);
-    cluster.found();
+    cluster.bootstrap();
     cluster.nodes[0].start();
     let node = &cluster.nodes[0];
     let status = node.eventually_status().await;
@@ -63,13 +63,13 @@ async fn appends_are_answered_although_their_stream_ended_at_once() {
         "the log's last entry before the gap"
     );
 
-    for (request, code, words) in [
+    for (request, code, expected) in [
         (v1::AppendEntriesRequest::default(), Code::FailedPrecondition, "belongs to cluster"),
         (v1::AppendEntriesRequest { to: leader, ..heartbeat.clone() }, Code::FailedPrecondition, "node"),
         (v1::AppendEntriesRequest { term: 0, ..heartbeat }, Code::InvalidArgument, "term"),
     ] {
         let status = send(node, vec![request]).await.expect_err("refused");
         assert_eq!(status.code(), code, "{status}");
-        assert!(status.message().contains(words), "{status}");
+        assert!(status.message().contains(expected), "{status}");
     }
 }

@@ -10,9 +10,9 @@ fn a_cluster_grows_is_repaired_replaced_restarted_and_shrinks_under_load_and_los
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster-life");
     let output = Command::new(script).env("LOGRAFT", program()).output().expect("the script runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (said, errors) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{said}\n{errors}");
-    let summary = said.lines().find(|line| line.starts_with("summary: ")).expect("it says what it did");
+    let (reported, errors) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{reported}\n{errors}");
+    let summary = reported.lines().find(|line| line.starts_with("summary: ")).expect("it says what it did");
     assert!(summary.contains(" 0 lost, ") && summary.ends_with(" 0 otherwise"), "{summary}");
-    println!("{said}");
+    println!("{reported}");
 }

@@ -9,7 +9,7 @@ use std::process::Command;
 use tokio::time::Instant;
 use tonic::Code;
 
-use crate::support::{Cluster, PATIENCE, pause, run};
+use crate::support::{Cluster, TIMEOUT, pause, run};
 
 /// A small file system in memory. Dropping it unmounts it.
 pub(crate) struct SmallDisk(PathBuf);
@@ -83,18 +83,18 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
     let leader = cluster.leader().await;
     let status = cluster.nodes[leader].status().await.expect("a status");
     assert!(status.disk_full);
-    let (code, said) = cluster.nodes[leader].doctor();
-    assert!(code == 1 && said.contains("full") && said.contains("delete keys"), "{code}: {said}");
+    let (code, reported) = cluster.nodes[leader].doctor();
+    assert!(code == 1 && reported.contains("full") && reported.contains("delete keys"), "{code}: {reported}");
     for node in &cluster.nodes {
-        let (code, said) = crate::health::health(node);
-        assert!(code == 5 && said.contains("the disk is full"), "{code}: {said}");
+        let (code, reported) = crate::health::health(node);
+        assert!(code == 5 && reported.contains("the disk is full"), "{code}: {reported}");
     }
     let term = status.header.expect("a header").term;
-    for place in 0..30 {
+    for index in 0..30 {
         // Each read needs a round of heartbeats.
-        let found = cluster.nodes[place % 3].get("kept").await.expect("reads still work");
+        let found = cluster.nodes[index % 3].get("kept").await.expect("reads still work");
         assert_eq!(found.as_deref(), Some("1"));
-        let refused = cluster.nodes[place % 3].set("filler", &value).await.expect_err("still full");
+        let refused = cluster.nodes[index % 3].set("filler", &value).await.expect_err("still full");
         assert!([Code::ResourceExhausted, Code::Unavailable].contains(&refused.code()), "{refused}");
     }
     let status = cluster.nodes[leader].status().await.expect("a status");
@@ -111,7 +111,7 @@ async fn pitfall_63_a_full_disk_refuses_writes_clearly_reads_go_on_and_it_heals(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
-async fn a_full_disk_is_left_by_deleting() {
+async fn deleting_keys_recovers_from_a_full_disk() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
     let disk = SmallDisk::mount(&node.data_dir.with_extension("disk"), "size=24m");
@@ -133,7 +133,7 @@ async fn a_full_disk_is_left_by_deleting() {
     }
     let begun = Instant::now();
     while let Err(status) = node.set("after", &value).await {
-        assert!(begun.elapsed() < PATIENCE, "{status}: {}", node.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "{status}: {}", node.log_tail());
         pause().await;
     }
     assert_eq!(node.get("kept").await.expect("a value").as_deref(), Some("1"));
@@ -141,7 +141,7 @@ async fn a_full_disk_is_left_by_deleting() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "mounts file systems, needs root: cargo test --test processes -- --ignored full_disk"]
-async fn a_full_disk_of_all_followers_is_left_by_deleting() {
+async fn deleting_keys_recovers_from_full_disks_on_all_followers() {
     let mut cluster = Cluster::new(3);
     let disks = [1, 2].map(|follower| {
         let node = &mut cluster.nodes[follower];

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::disk_full::SmallDisk;
-use crate::support::{Cluster, PATIENCE, pause, run};
+use crate::support::{Cluster, TIMEOUT, pause, run};
 
 fn endpoints(cluster: &Cluster) -> Vec<String> {
     cluster.nodes.iter().map(|node| format!("127.0.0.1:{}", node.client_port)).collect()
@@ -32,28 +32,28 @@ async fn a_command_through_any_node_moves_the_leader() {
         let (leader, term) = (cluster.leader().await, term(&cluster).await);
         let to = (leader + 1) % 3;
         let name = cluster.nodes[to].name.as_str();
-        let (code, said, errors) = run(&["--endpoints", endpoint, "move-leader", name]);
-        assert_eq!((code, said.as_str(), errors.as_str()), (0, format!("{name}\n").as_str(), ""));
+        let (code, reported, errors) = run(&["--endpoints", endpoint, "move-leader", name]);
+        assert_eq!((code, reported.as_str(), errors.as_str()), (0, format!("{name}\n").as_str(), ""));
         assert_eq!(cluster.leader().await, to, "through node {through}");
         let now = cluster.nodes[to].status().await.expect("a status").header.expect("a header").term;
         assert_eq!(now, term + 1, "one election, and nobody else stood");
     }
     let before = cluster.leader().await;
-    let (code, said, _) = run(&["--endpoints", &endpoints[0], "move-leader", "-w", "json"]);
+    let (code, reported, _) = run(&["--endpoints", &endpoints[0], "move-leader", "-w", "json"]);
     let leader = cluster.nodes[cluster.leader().await].name.clone();
     assert_eq!(code, 0);
-    assert!(said.contains(&format!("\"leader\":\"{leader}\"")), "{said}");
+    assert!(reported.contains(&format!("\"leader\":\"{leader}\"")), "{reported}");
     assert_ne!(leader, cluster.nodes[before].name, "somebody else");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refusal_to_move_the_leader_is_one_line_that_says_what_to_do() {
+async fn a_refusal_to_move_the_leader_is_one_line_with_a_remedy() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let endpoint = endpoints(&cluster)[leader].clone();
     let refused = |to: &str| {
-        let (code, said, errors) = run(&["--endpoints", &endpoint, "move-leader", to]);
-        assert_eq!((code, said.as_str()), (1, ""), "{errors}");
+        let (code, reported, errors) = run(&["--endpoints", &endpoint, "move-leader", to]);
+        assert_eq!((code, reported.as_str()), (1, ""), "{errors}");
         assert_eq!(errors.lines().count(), 1, "{errors}");
         errors
     };
@@ -70,7 +70,7 @@ async fn a_refusal_to_move_the_leader_is_one_line_that_says_what_to_do() {
     let begun = Instant::now();
     // Right after the node's death, the leader may still take it for alive, and gives up after an election timeout.
     while !refused(&gone_name).contains("has not answered for an election timeout: is it running?") {
-        assert!(begun.elapsed() < PATIENCE, "it is still taken for alive");
+        assert!(begun.elapsed() < TIMEOUT, "it is still taken for alive");
     }
     cluster.nodes[leader].set("k", "v").await.expect("the leader goes on");
 }
@@ -114,11 +114,11 @@ async fn write_until(client: usize, endpoints: Vec<String>, stop: Arc<AtomicBool
     let options = Options { endpoints, ..Options::default() };
     let library = Client::new(&options).expect("addresses");
     let mut written = Written { keys: BTreeMap::new(), longest: Duration::ZERO };
-    for place in 0_u64.. {
+    for index in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("load/{client}/{place}"), format!("{client}-{place}"));
+        let (key, value) = (format!("load/{client}/{index}"), format!("{client}-{index}"));
         let set = v1::SetRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         let begun = Instant::now();
         library.set(set).await.unwrap_or_else(|error| panic!("{key}: {error}"));
@@ -138,8 +138,8 @@ async fn readyz(port: u16) -> String {
 }
 
 async fn all_is_there(cluster: &Cluster, written: &Written) {
-    for (place, (key, value)) in written.keys.iter().enumerate() {
-        let found = cluster.nodes[place % 3].get(key).await.expect("readable");
+    for (index, (key, value)) in written.keys.iter().enumerate() {
+        let found = cluster.nodes[index % 3].get(key).await.expect("readable");
         assert_eq!(found.as_ref(), Some(value), "{key} was acknowledged and lost");
     }
 }
@@ -159,7 +159,7 @@ fn print_pauses(what: &str, mut pauses: Vec<Duration>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_is_told_to_stop_hands_over_and_clients_see_no_failure() {
+async fn a_stopping_leader_hands_over_and_clients_see_no_failure() {
     let mut cluster = Cluster::start(3).await;
     let mut pauses = Vec::new();
     for round in 0..rounds() {
@@ -207,12 +207,12 @@ async fn a_leader_that_is_moved_under_load_fails_no_request() {
 async fn a_rolling_restart_under_load_fails_no_request() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::start(&cluster);
-    for place in 0..3 {
-        let node = &mut cluster.nodes[place];
-        node.eventually_sets("restart", &place.to_string()).await;
+    for index in 0..3 {
+        let node = &mut cluster.nodes[index];
+        node.eventually_sets("restart", &index.to_string()).await;
         assert_eq!(node.terminate().code(), Some(0), "{}", node.log_tail());
         node.start();
-        node.eventually_gets("restart", |value| value == Some(&place.to_string())).await;
+        node.eventually_gets("restart", |value| value == Some(&index.to_string())).await;
     }
     let written = load.stop().await;
     println!("{} writes, the longest {:?}", written.keys.len(), written.longest);
@@ -230,15 +230,15 @@ async fn a_node_that_stops_is_not_ready_while_it_hands_over() {
     cluster.ready().await;
     let leader = cluster.leader().await;
     // The others are frozen and cannot take over, so the leader keeps trying for an election timeout.
-    let others: Vec<_> = (0..3).filter(|place| *place != leader).collect();
-    others.iter().for_each(|&place| cluster.nodes[place].freeze());
+    let others: Vec<_> = (0..3).filter(|index| *index != leader).collect();
+    others.iter().for_each(|&index| cluster.nodes[index].freeze());
     let node = &mut cluster.nodes[leader];
     node.signal(rustix::process::Signal::TERM);
     node.eventually_logs("leadership is handed over").await;
-    let said = readyz(node.client_port).await;
-    assert!(said.starts_with("HTTP/1.1 503") && said.contains("shutting down"), "{said}");
-    assert!(node.ended_by_itself().is_none(), "it still tries");
-    others.iter().for_each(|&place| cluster.nodes[place].thaw());
+    let reported = readyz(node.client_port).await;
+    assert!(reported.starts_with("HTTP/1.1 503") && reported.contains("shutting down"), "{reported}");
+    assert!(node.try_wait().is_none(), "it still tries");
+    others.iter().for_each(|&index| cluster.nodes[index].thaw());
     assert_eq!(cluster.nodes[leader].wait().code(), Some(0));
 }
 
@@ -259,17 +259,17 @@ async fn a_leader_with_a_full_disk_hands_over_to_one_with_space() {
         Client::new(&Options { endpoints: vec![endpoint], ..Options::default() }).expect("addresses");
     let value = "v".repeat(64 << 10);
     // More than the leader's disk holds. The client notices neither a failure nor that leadership moves.
-    for place in 0..200 {
+    for index in 0..200 {
         let set =
-            v1::SetRequest { key: format!("filler/{place}"), value: value.clone(), ..Default::default() };
-        library.set(set).await.unwrap_or_else(|error| panic!("write {place}: {error}"));
+            v1::SetRequest { key: format!("filler/{index}"), value: value.clone(), ..Default::default() };
+        library.set(set).await.unwrap_or_else(|error| panic!("write {index}: {error}"));
     }
     assert_ne!(cluster.leader().await, 0, "a node with a full disk leads");
     assert!(cluster.nodes[0].status().await.expect("a status").disk_full);
     small.grow();
     let begun = Instant::now();
     while cluster.nodes[0].status().await.expect("a status").disk_full {
-        assert!(begun.elapsed() < PATIENCE, "its disk has space again, and it does not say so");
+        assert!(begun.elapsed() < TIMEOUT, "its disk has space again, and it does not say so");
         pause().await;
     }
     cluster.converge().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Cluster, Node, PATIENCE, pause, program, run};
+use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 /// The exit code and stdout of `lograft health`.
 pub(super) fn health(node: &Node) -> (i32, String) {
@@ -16,7 +16,7 @@ pub(super) fn health(node: &Node) -> (i32, String) {
 async fn eventually(condition: impl Fn() -> bool, node: &Node) {
     let begun = Instant::now();
     while !condition() {
-        assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         pause().await;
     }
 }
@@ -40,16 +40,16 @@ async fn a_required_audit_log_that_fails_makes_the_node_unhealthy_until_it_recov
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_doctor_names_disable_rights_and_a_data_directory_in_memory() {
+async fn the_doctor_reports_disable_auth_and_a_data_directory_in_memory() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs");
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
     node.data_dir = memory.path().join("n1");
-    node.flags.push("--disable-rights".to_owned());
+    node.flags.push("--disable-auth".to_owned());
     node.start();
     node.eventually_status().await;
     let (_, output) = node.doctor();
-    assert!(output.contains("--disable-rights") && output.contains("tmpfs"), "{output}");
+    assert!(output.contains("--disable-auth") && output.contains("tmpfs"), "{output}");
     node.kill();
     let (_, output, _) = run(&["doctor", "--data-dir", node.data_dir.to_str().expect("text")]);
     assert!(output.contains("tmpfs"), "{output}");
@@ -123,10 +123,10 @@ async fn keys_certificates_and_tokens_may_come_from_pipes() {
     eventually(|| succeeds(format!("health --cluster {files}")), node).await;
 
     let setup = ["role set root --operator", "user set alice root", "token new alice alice.token"];
-    let with_token =
-        ["auth enable", "status --cluster"].map(|verb| format!("{verb} --token-file <(cat alice.token)"));
-    for verb in setup.into_iter().chain(with_token.iter().map(String::as_str)) {
-        assert!(succeeds(format!("{verb} {files}")), "{verb}");
+    let with_token = ["auth enable", "status --cluster"]
+        .map(|subcommand| format!("{subcommand} --token-file <(cat alice.token)"));
+    for subcommand in setup.into_iter().chain(with_token.iter().map(String::as_str)) {
+        assert!(succeeds(format!("{subcommand} {files}")), "{subcommand}");
     }
     assert!(succeeds(format!("health {files}")), "health needs no permission");
 }

@@ -11,15 +11,15 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::support::{Cluster, PATIENCE, Watchers, pause};
+use crate::support::{Cluster, TIMEOUT, Watchers, pause};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn work_goes_on_without_any_one_node_and_it_catches_up_when_it_is_back() {
     let mut cluster = Cluster::start(3).await;
     for gone in 0..3 {
         cluster.nodes[gone].kill();
-        for (place, node) in cluster.nodes.iter().enumerate().filter(|(place, _)| *place != gone) {
-            node.eventually_sets(&format!("without-{gone}"), &format!("set through {place}")).await;
+        for (index, node) in cluster.nodes.iter().enumerate().filter(|(index, _)| *index != gone) {
+            node.eventually_sets(&format!("without-{gone}"), &format!("set through {index}")).await;
         }
         cluster.nodes[gone].start();
         cluster.nodes[gone].eventually_gets(&format!("without-{gone}"), |value| value.is_some()).await;
@@ -30,16 +30,16 @@ async fn work_goes_on_without_any_one_node_and_it_catches_up_when_it_is_back() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_acknowledged_is_there_after_all_nodes_were_killed_at_once() {
     let mut cluster = Cluster::start(3).await;
-    for place in 0..30 {
-        let node = &cluster.nodes[place % 3];
-        node.set(&format!("key-{place}"), &format!("value-{place}")).await.expect("acknowledged");
+    for index in 0..30 {
+        let node = &cluster.nodes[index % 3];
+        node.set(&format!("key-{index}"), &format!("value-{index}")).await.expect("acknowledged");
     }
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     cluster.nodes.iter_mut().for_each(|node| node.start());
     cluster.ready().await;
-    for place in 0..30 {
-        let found = cluster.nodes[(place + 1) % 3].get(&format!("key-{place}")).await.expect("readable");
-        assert_eq!(found, Some(format!("value-{place}")));
+    for index in 0..30 {
+        let found = cluster.nodes[(index + 1) % 3].get(&format!("key-{index}")).await.expect("readable");
+        assert_eq!(found, Some(format!("value-{index}")));
     }
 }
 
@@ -56,7 +56,7 @@ async fn a_node_alone_keeps_what_it_acknowledged() {
 /// Kills one leader after another while clients write through all nodes, and others watch. `LOGRAFT_KILL_ROUNDS` sets
 /// how often.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_killed_under_load_lose_no_acknowledged_write_and_no_change_for_those_who_watch() {
+async fn leaders_killed_under_load_lose_no_acknowledged_write_or_watch_event() {
     let rounds = std::env::var("LOGRAFT_KILL_ROUNDS").map_or(3, |rounds| rounds.parse().expect("a number"));
     let mut cluster = Cluster::start(3).await;
     let watchers = Watchers::start(&cluster, &["", "load/1", "load/", "after the kill"]);
@@ -78,7 +78,7 @@ async fn leaders_killed_under_load_lose_no_acknowledged_write_and_no_change_for_
     let (acknowledged, unknown) = load.stop().await;
     cluster.converge().await;
     watchers.agree(&cluster.nodes[0]).await;
-    let (changes, differences) = watchers.heard();
+    let (changes, differences) = watchers.event_counts();
     println!(
         "{} writes acknowledged, {unknown} with an unknown outcome; {changes} changes told to 4 who watch, 0 missed \
          ({differences} responses with differences)",
@@ -126,7 +126,7 @@ impl Load {
         let mut unknown = 0;
         for client in self.clients {
             let ended =
-                tokio::time::timeout(PATIENCE, client).await.expect("a client hangs: it was never answered");
+                tokio::time::timeout(TIMEOUT, client).await.expect("a client hangs: it was never answered");
             unknown += ended.expect("a client does not panic");
         }
         let acknowledged = self.acknowledged.lock().expect("no client panicked").clone();
@@ -141,11 +141,11 @@ async fn write_on(
     acknowledged: Arc<Mutex<BTreeMap<String, String>>>,
 ) -> u64 {
     let mut unknown = 0;
-    for place in 0_u64.. {
+    for index in 0_u64.. {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("load/{client}/{place}"), format!("{client}-{place}"));
+        let (key, value) = (format!("load/{client}/{index}"), format!("{client}-{index}"));
         let request = v1::SetRequest { key: key.clone(), value: value.clone(), ..Default::default() };
         match kv.set(request).await {
             Ok(_) => drop(acknowledged.lock().expect("no client panicked").insert(key, value)),

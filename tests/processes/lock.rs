@@ -14,7 +14,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::{Instant, timeout};
 
-use crate::support::{Cluster, PATIENCE, program, run};
+use crate::support::{Cluster, TIMEOUT, program, run};
 
 /// How many locks there are, each with holders of its own.
 const LOCKS: usize = 4;
@@ -66,7 +66,7 @@ impl Holder {
                 }
             }
         };
-        timeout(PATIENCE, next).await.expect("the writer reports or ends")
+        timeout(TIMEOUT, next).await.expect("the writer reports or ends")
     }
 
     /// Signals only `lograft lock`: while that is stopped, nothing tells the writer to end.
@@ -78,7 +78,7 @@ impl Holder {
 
 fn lengthen(ttl: &mut Duration) {
     *ttl *= 2;
-    assert!(*ttl < PATIENCE, "no holder keeps its lock");
+    assert!(*ttl < TIMEOUT, "no holder keeps its lock");
 }
 
 fn value_of(name: &str) -> String {
@@ -103,22 +103,22 @@ async fn stop_holders(endpoint: String, name: String, count: usize) -> usize {
             None => lengthen(&mut ttl),
         }
         holder.signal(Signal::CONT);
-        timeout(PATIENCE, holder.process.wait()).await.expect("it exits without its lock").expect("a child");
+        timeout(TIMEOUT, holder.process.wait()).await.expect("it exits without its lock").expect("a child");
         holder = next;
     }
     drop(holder);
-    timeout(PATIENCE, check_history(endpoint, value_of(&name))).await.expect("the history is read")
+    timeout(TIMEOUT, check_history(endpoint, value_of(&name))).await.expect("the history is read")
 }
 
 /// Checks that no holder wrote after a later one. Returns the number of writes.
 async fn check_history(endpoint: String, key: String) -> usize {
-    let options = Options { endpoints: vec![endpoint], command_timeout: PATIENCE, ..Options::default() };
+    let options = Options { endpoints: vec![endpoint], command_timeout: TIMEOUT, ..Options::default() };
     let client = Client::new(&options).expect("an address");
     let last =
         client.get(v1::GetRequest { key: key.clone(), ..Default::default() }).await.expect("a node serves");
     let last = last.kv.expect("a holder has written").mod_revision;
     let mut watch =
-        client.watch(v1::WatchRequest { key, from_revision: 1, no_net: true, ..Default::default() });
+        client.watch(v1::WatchRequest { key, from_revision: 1, no_coalesce: true, ..Default::default() });
     let mut holders: Vec<u64> = Vec::new();
     loop {
         let response = watch.next().await.expect("a node serves");
@@ -137,9 +137,9 @@ async fn pitfall_57_a_holder_that_was_stopped_for_too_long_writes_nothing_more()
         std::env::var("LOGRAFT_STOPPED_HOLDERS").map_or(LOCKS, |count| count.parse().expect("a number"));
     let begun = Instant::now();
     let cluster = Cluster::start(3).await;
-    let holders = (0..LOCKS).map(|place| {
-        let endpoint = format!("127.0.0.1:{}", cluster.nodes[place % 3].client_port);
-        tokio::spawn(stop_holders(endpoint, format!("job{place}"), stopped.div_ceil(LOCKS)))
+    let holders = (0..LOCKS).map(|index| {
+        let endpoint = format!("127.0.0.1:{}", cluster.nodes[index % 3].client_port);
+        tokio::spawn(stop_holders(endpoint, format!("job{index}"), stopped.div_ceil(LOCKS)))
     });
     let mut changes = 0;
     for holder in holders.collect::<Vec<_>>() {
@@ -162,11 +162,11 @@ fn lock(cluster: &Cluster, arguments: &[&str]) -> Command {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_cannot_wait_for_ever_gives_up_and_runs_nothing() {
+async fn a_lock_that_times_out_runs_no_command() {
     let cluster = Cluster::start(1).await;
     let endpoints = vec![format!("127.0.0.1:{}", cluster.nodes[0].client_port)];
     let client = Client::new(&Options { endpoints, ..Options::default() }).expect("an address");
-    let held = client.lock("job", PATIENCE).await.expect("it is free");
+    let held = client.lock("job", TIMEOUT).await.expect("it is free");
     let given_up = lock(&cluster, &["job", "--command-timeout", "300ms", "--", "echo", "it ran"]).output();
     let given_up = given_up.expect("it starts");
     assert_eq!((given_up.status.code(), &*given_up.stdout), (Some(7), &b""[..]), "{given_up:?}");
@@ -195,7 +195,7 @@ async fn a_command_does_not_outlive_the_lock_that_runs_it() {
     holder.wait().expect("it has ended");
     // The other end of the pipe is the command's. This waits until that has ended.
     let ended = tokio::task::spawn_blocking(move || output.read_line(&mut String::new()));
-    assert_eq!(timeout(PATIENCE, ended).await.expect("it ends").unwrap().unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, ended).await.expect("it ends").unwrap().unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -206,12 +206,12 @@ async fn a_script_that_is_killed_leaves_nothing_at_work_for_the_next_holder() {
     let mut holder = tokio::process::Command::new("setsid");
     holder.args(["--wait", program(), "lock", "job", &endpoint, "--", "sh", "-c", "sleep 300 & kill $$"]);
     // Its output ends with the last process that could write to it.
-    let ended = timeout(PATIENCE, holder.output()).await.expect("all of it ends").expect("it starts");
+    let ended = timeout(TIMEOUT, holder.output()).await.expect("all of it ends").expect("it starts");
     assert_eq!(ended.status.code(), Some(128 + 15));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whoever_keeps_a_lease_alive_hears_of_its_end_although_the_node_hangs() {
+async fn keep_alive_reports_lease_expiry_although_the_node_hangs() {
     let cluster = Cluster::start(1).await;
     let endpoint = format!("--endpoints=127.0.0.1:{}", cluster.nodes[0].client_port);
     assert_eq!(run(&["lease", "grant", "3s", "--id=7", &endpoint]).0, 0);
@@ -220,7 +220,7 @@ async fn whoever_keeps_a_lease_alive_hears_of_its_end_although_the_node_hangs() 
     let mut keeper = keeper.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     keeper.stdout.as_mut().expect("a pipe").read_u8().await.expect("it was kept alive once");
     cluster.nodes[0].freeze();
-    let ended = timeout(PATIENCE, keeper.wait_with_output()).await.expect("it ends with the lease").unwrap();
+    let ended = timeout(TIMEOUT, keeper.wait_with_output()).await.expect("it ends with the lease").unwrap();
     assert!(String::from_utf8_lossy(&ended.stderr).contains("was not kept alive in time"), "{ended:?}");
 }
 
@@ -230,7 +230,7 @@ async fn all_keys_of_a_lease_are_shown() {
     let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
     let client = Client::new(&Options { endpoints: vec![endpoint.clone()], ..Options::default() })
         .expect("an address");
-    let lease = client.lease(PATIENCE).await.expect("granted");
+    let lease = client.lease(TIMEOUT).await.expect("granted");
     for hundred in 0..21 {
         let set = |at| v1::SetRequest {
             key: format!("key/{hundred}/{at}"),

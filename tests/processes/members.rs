@@ -5,7 +5,7 @@ use std::fs;
 
 use tokio::time::Instant;
 
-use crate::support::{Cluster, Node, PATIENCE, copy_directory, free_ports, pause, run};
+use crate::support::{Cluster, Node, TIMEOUT, copy_directory, free_ports, pause, run};
 
 /// Three nodes, each of which knows the others' data directories.
 async fn three() -> Cluster {
@@ -23,9 +23,9 @@ fn refused(node: &Node) -> String {
     let arguments = node.arguments();
     let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(code, 1, "{errors}");
-    let said: Vec<_> = errors.lines().filter(|line| line.starts_with("lograft: ")).collect();
-    assert_eq!(said.len(), 1, "expected one line: {errors}");
-    said[0].to_owned()
+    let reported: Vec<_> = errors.lines().filter(|line| line.starts_with("lograft: ")).collect();
+    assert_eq!(reported.len(), 1, "expected one line: {errors}");
+    reported[0].to_owned()
 }
 
 fn wipe(node: &Node) {
@@ -42,8 +42,11 @@ async fn pitfall_89_an_empty_directory_in_place_of_a_voters_does_not_start_and_n
     wipe(&cluster.nodes[1]);
     cluster.nodes[0].start();
     cluster.nodes[0].eventually_status().await;
-    let said = refused(&cluster.nodes[1]);
-    assert!(said.contains("n1 says: n2 is a member") && said.contains("lograft member replace n2"), "{said}");
+    let reported = refused(&cluster.nodes[1]);
+    assert!(
+        reported.contains("n1 says: n2 is a member") && reported.contains("lograft member replace n2"),
+        "{reported}"
+    );
     cluster.nodes[2].start();
     for node in [0, 2] {
         cluster.nodes[node].eventually_gets("kept", |value| value == Some("yes")).await;
@@ -51,7 +54,7 @@ async fn pitfall_89_an_empty_directory_in_place_of_a_voters_does_not_start_and_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_89_two_empty_directories_of_three_do_not_found_the_cluster_again() {
+async fn pitfall_89_two_empty_directories_of_three_do_not_bootstrap_the_cluster_again() {
     let mut cluster = three().await;
     cluster.nodes.iter_mut().for_each(Node::kill);
     wipe(&cluster.nodes[0]);
@@ -64,8 +67,8 @@ async fn pitfall_89_two_empty_directories_of_three_do_not_found_the_cluster_agai
     cluster.nodes[2].start();
     for node in &mut cluster.nodes[..2] {
         assert_eq!(node.wait().code(), Some(1), "{}", node.log_tail());
-        let said = node.logged("is a member of cluster");
-        assert!(said.iter().any(|line| line.contains("n3 says")), "{said:?}");
+        let reported = node.logged("is a member of cluster");
+        assert!(reported.iter().any(|line| line.contains("n3 says")), "{reported:?}");
     }
 }
 
@@ -76,8 +79,8 @@ async fn a_wiped_follower_under_a_live_leader_does_not_start() {
     let follower = (leader + 1) % 3;
     cluster.nodes[follower].kill();
     wipe(&cluster.nodes[follower]);
-    let said = refused(&cluster.nodes[follower]);
-    assert!(said.contains("with another data directory"), "{said}");
+    let reported = refused(&cluster.nodes[follower]);
+    assert!(reported.contains("with another data directory"), "{reported}");
     cluster.nodes[leader].set("k", "w").await.expect("the others go on");
 }
 
@@ -104,14 +107,14 @@ async fn a_new_cluster_waits_for_its_last_member_and_a_node_that_waits_can_be_st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_is_removed_ends_although_it_never_votes() {
+async fn a_removed_learner_exits_although_it_never_votes() {
     let (cluster, mut joining) = (Cluster::start(1).await, Cluster::new(1));
     let (first, learner) = (&cluster.nodes[0], &mut joining.nodes[0]);
     let endpoint = format!("127.0.0.1:{}", first.client_port);
-    let run = |words: &[&str]| run(&[words, &["--endpoints", &endpoint]].concat());
+    let run = |args: &[&str]| run(&[args, &["--endpoints", &endpoint]].concat());
     let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
     assert_eq!(run(&["member", "add", "n2", &url(learner), "--no-auto-promote"]).0, 0);
-    (learner.name, learner.is_told_the_members) = ("n2".to_owned(), false);
+    (learner.name, learner.has_initial_cluster) = ("n2".to_owned(), false);
     let known = format!("--initial-cluster=n1={},n2={}", url(first), url(learner));
     learner.flags = vec![known, "--initial-cluster-state=existing".to_owned()];
     learner.start();
@@ -136,7 +139,7 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     cluster.nodes[moving].peer_port = free_ports(1)[0];
     let url = format!("http://127.0.0.1:{}", cluster.nodes[moving].peer_port);
     cluster.nodes[moving].flags.push(format!("--initial-advertise-peer-urls={url}"));
-    cluster.nodes[moving].is_told_the_members = false;
+    cluster.nodes[moving].has_initial_cluster = false;
     cluster.nodes[moving].start();
     cluster.nodes[moving].eventually_logs("the cluster knows the new address").await;
     for node in &cluster.nodes {
@@ -158,10 +161,10 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
     cluster.nodes.iter_mut().for_each(Node::kill);
     cluster.nodes[moving].start();
     cluster.nodes[moving].eventually_logs("has not confirmed this member's address").await;
-    let said = cluster.nodes[moving].logged("has not confirmed this member's address").concat();
+    let reported = cluster.nodes[moving].logged("has not confirmed this member's address").concat();
     assert!(
-        !said.contains(&format!("127.0.0.1:{}", cluster.nodes[leader].peer_port)),
-        "it has asked: {said}"
+        !reported.contains(&format!("127.0.0.1:{}", cluster.nodes[leader].peer_port)),
+        "it has asked: {reported}"
     );
     cluster.nodes[leader].start();
     cluster.nodes[moving].eventually_sets("k", "x").await;
@@ -171,10 +174,10 @@ async fn a_member_that_starts_at_another_address_is_found_there() {
 /// n1 is moved while it is down, and its settings go on naming its first address. Then it leads, and gets a wrong one.
 async fn a_leader_is_found_where_only_its_peers_knew_it(has_old_flag: bool) {
     let mut cluster = three().await;
-    let command = |cluster: &Cluster, words: &[&str]| {
+    let command = |cluster: &Cluster, args: &[&str]| {
         let through = format!("127.0.0.1:{}", cluster.nodes[1].client_port);
-        let (code, _, errors) = run(&[words, &["--endpoints", &through]].concat());
-        assert_eq!(code, 0, "{words:?}: {errors}");
+        let (code, _, errors) = run(&[args, &["--endpoints", &through]].concat());
+        assert_eq!(code, 0, "{args:?}: {errors}");
     };
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let [second, wrong] = free_ports(2)[..] else { unreachable!() };
@@ -219,7 +222,7 @@ async fn a_wrong_address_does_not_hide_a_leader_whose_flag_is_out_of_date() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_nobody_can_reach_gives_way() {
+async fn an_unreachable_leader_steps_down() {
     let mut cluster = three().await;
     for node in &mut cluster.nodes {
         node.kill();
@@ -244,7 +247,7 @@ async fn all_members_move_at_once_by_a_new_list_and_need_it_only_once() {
     for node in &cluster.nodes {
         let url = format!("http://127.0.0.1:{}", node.peer_port);
         while peer_url_of(&cluster.nodes[0], &node.name).await.as_deref() != Some(&*url) {
-            assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+            assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
             pause().await;
         }
     }
@@ -252,14 +255,14 @@ async fn all_members_move_at_once_by_a_new_list_and_need_it_only_once() {
     cluster.converge().await;
     for node in &mut cluster.nodes {
         assert!(node.terminate().success());
-        node.is_told_the_members = false;
+        node.has_initial_cluster = false;
         node.start();
     }
     cluster.heal("k", "without the list").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_not_where_the_others_look_for_it_is_told_so_and_the_doctor_names_the_address() {
+async fn a_member_at_the_wrong_address_is_warned_and_the_doctor_names_the_address() {
     let mut cluster = three().await;
     let moving = (cluster.leader().await + 1) % 3;
     let node = &mut cluster.nodes[moving];
@@ -268,8 +271,8 @@ async fn a_member_that_is_not_where_the_others_look_for_it_is_told_so_and_the_do
     node.peer_port = free_ports(1)[0];
     node.start();
     node.eventually_logs("no leader finds this member").await;
-    let said = node.logged("no leader finds this member").remove(0);
-    assert!(said.contains(&looked_for) && said.contains(&node.peer_port.to_string()), "{said}");
+    let reported = node.logged("no leader finds this member").remove(0);
+    assert!(reported.contains(&looked_for) && reported.contains(&node.peer_port.to_string()), "{reported}");
     let (code, findings) = node.doctor();
     assert!(
         code == 1 && findings.contains(&format!("does not reach {} at {looked_for}", node.name)),
@@ -280,8 +283,8 @@ async fn a_member_that_is_not_where_the_others_look_for_it_is_told_so_and_the_do
 /// The node has found out that its directory is an older copy. It stops, and never starts again.
 fn is_outdated(node: &mut Node) {
     assert_eq!(node.wait().code(), Some(6), "{}", node.log_tail());
-    let said = node.logged("this data directory is older than its node");
-    assert!(said.iter().any(|line| line.contains("lograft member replace n2")), "{}", node.log_tail());
+    let reported = node.logged("this data directory is older than its node");
+    assert!(reported.iter().any(|line| line.contains("lograft member replace n2")), "{}", node.log_tail());
     node.start();
     assert_eq!(node.wait().code(), Some(6), "{}", node.log_tail());
 }
@@ -326,7 +329,7 @@ async fn pitfall_35_a_copied_directory_does_not_run_in_place_of_its_frozen_origi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_processes_with_one_directory_are_named_and_the_one_that_the_cluster_goes_on_with() {
+async fn two_processes_with_one_directory_are_reported_with_the_one_the_cluster_uses() {
     let mut cluster = three().await;
     let copied = (cluster.leader().await + 1) % 3;
     cluster.nodes[copied].kill();
@@ -339,7 +342,7 @@ async fn two_processes_with_one_directory_are_named_and_the_one_that_the_cluster
         node.eventually_gets("k", |value| value == Some("v")).await;
         let begun = Instant::now();
         while node.name != began && client_url_of(node, &began).await.is_none() {
-            assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+            assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
             pause().await;
         }
     }
@@ -348,8 +351,8 @@ async fn two_processes_with_one_directory_are_named_and_the_one_that_the_cluster
     copy.eventually_logs("another process runs there with a copy of this data directory").await;
     for asked in [&cluster.nodes[0], &cluster.nodes[1], &cluster.nodes[2], &copy] {
         let (code, findings) = asked.doctor();
-        let says = format!("two processes run as {name}");
-        assert!(code == 1 && findings.contains(&says), "{findings}");
+        let expected = format!("two processes run as {name}");
+        assert!(code == 1 && findings.contains(&expected), "{findings}");
         assert!(findings.contains(&copy.client_port.to_string()), "{findings}");
         assert!(!findings.contains("certificates") && !findings.contains("member replace"), "{findings}");
     }

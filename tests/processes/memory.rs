@@ -14,13 +14,13 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Channel;
 
-use crate::support::{Cluster, Node, PATIENCE, pause};
+use crate::support::{Cluster, Node, TIMEOUT, pause};
 
 const MIB: usize = 1 << 20;
 
 /// Both budgets of a port, the buffers between the wire and the budgets, and the node itself. Without the budgets, each
 /// test would need a gibibyte or more.
-const MOST_BYTES: u64 = 320 << 20;
+const MAX_BYTES: u64 = 320 << 20;
 
 const CONNECTIONS: usize = 8;
 const REQUESTS_EACH: usize = 128;
@@ -53,7 +53,7 @@ async fn watch<T: 'static>(node: &Node, mut requests: JoinSet<T>) -> (u64, Vec<T
     let (begun, mut peak, mut done) = (Instant::now(), 0, Vec::new());
     loop {
         peak = peak.max(node.anonymous_bytes());
-        assert!(peak < MOST_BYTES, "{} MiB after {} of the responses", peak >> 20, done.len());
+        assert!(peak < MAX_BYTES, "{} MiB after {} of the responses", peak >> 20, done.len());
         while let Some(response) = requests.try_join_next() {
             done.push(response.expect("no panic"));
         }
@@ -61,7 +61,7 @@ async fn watch<T: 'static>(node: &Node, mut requests: JoinSet<T>) -> (u64, Vec<T
             println!("{} MiB at most after {} responses", peak >> 20, done.len());
             return (peak, done);
         }
-        assert!(begun.elapsed() < 2 * PATIENCE, "{} requests never get a response", requests.len());
+        assert!(begun.elapsed() < 2 * TIMEOUT, "{} requests never get a response", requests.len());
         pause().await;
     }
 }
@@ -94,7 +94,7 @@ async fn half_sent_requests_take_little_memory_and_end_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn responses_that_nobody_reads_take_little_memory() {
+async fn unread_responses_take_little_memory() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     for key in ["a", "b", "c"] {
@@ -128,14 +128,14 @@ async fn responses_that_nobody_reads_take_little_memory() {
     );
     drop(unread);
     let begun = Instant::now();
-    while node.anonymous_bytes() > MOST_BYTES / 2 {
-        assert!(begun.elapsed() < PATIENCE + Duration::from_secs(60), "the memory never comes back");
+    while node.anonymous_bytes() > MAX_BYTES / 2 {
+        assert!(begun.elapsed() < TIMEOUT + Duration::from_secs(60), "the memory never comes back");
         pause().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watches_that_nobody_reads_take_little_memory_and_hold_up_nobody() {
+async fn unread_watches_take_little_memory_and_block_no_other_client() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
     let all = v1::WatchRequest { initial: true, prev_kv: true, ..Default::default() }.encode_to_vec();
@@ -157,15 +157,15 @@ async fn watches_that_nobody_reads_take_little_memory_and_hold_up_nobody() {
         peak = peak.max(node.anonymous_bytes());
     }
     println!("{} MiB at most with {} watches", peak >> 20, unread.len());
-    assert!(peak < MOST_BYTES, "{} MiB", peak >> 20);
+    assert!(peak < MAX_BYTES, "{} MiB", peak >> 20);
     // Other clients are served, although these hold as much memory as they may.
     assert_eq!(node.get("k").await.expect("a read").map(|value| value.len()), Some(MIB - 1024));
     let last = node.set("other", "small").await.expect("set").header.expect("a header").revision;
     let request = v1::WatchRequest { key: "other".to_owned(), from_revision: last, ..Default::default() };
     let watch = node.kv().await.expect("a connection").watch(request).await;
-    let heard = tokio::time::timeout(PATIENCE, watch.expect("a watch").into_inner().message()).await;
-    let heard = heard.expect("it is told at once").expect("no end").expect("no end");
-    assert_eq!((heard.events.len(), heard.complete_revision), (1, last));
+    let received = tokio::time::timeout(TIMEOUT, watch.expect("a watch").into_inner().message()).await;
+    let received = received.expect("it is told at once").expect("no end").expect("no end");
+    assert_eq!((received.events.len(), received.complete_revision), (1, last));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -180,7 +180,7 @@ async fn an_idle_watch_keeps_no_memory_of_its_last_response() {
         while watch.message().await.expect("no error").expect("no end").events.is_empty() {}
         watches.push(watch);
     }
-    assert!(node.anonymous_bytes() < MOST_BYTES, "{} MiB", node.anonymous_bytes() >> 20);
+    assert!(node.anonymous_bytes() < MAX_BYTES, "{} MiB", node.anonymous_bytes() >> 20);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -15,10 +15,10 @@ use crate::support::{Cluster, run};
 fn refused(arguments: &[String]) -> String {
     let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(code, 1, "{errors}");
-    let said: Vec<_> = errors.lines().filter(|line| line.starts_with("lograft: ")).collect();
-    assert_eq!(said.len(), 1, "expected one line: {errors}");
+    let reported: Vec<_> = errors.lines().filter(|line| line.starts_with("lograft: ")).collect();
+    assert_eq!(reported.len(), 1, "expected one line: {errors}");
     assert!(!errors.contains("panicked"), "{errors}");
-    said[0].to_owned()
+    reported[0].to_owned()
 }
 
 fn serve_in(data_dir: &Path) -> Vec<String> {
@@ -39,8 +39,8 @@ fn a_directory_that_cannot_be_written() {
     let file = dir.path().join("file");
     fs::write(&file, "text").expect("writable");
     for path in [file.join("below"), file.clone(), "/proc/lograft".into(), "/proc/self".into()] {
-        let said = refused(&serve_in(&path));
-        assert!(said.contains(path.to_str().expect("text")), "{said}");
+        let reported = refused(&serve_in(&path));
+        assert!(reported.contains(path.to_str().expect("text")), "{reported}");
     }
     assert_eq!(fs::read_to_string(&file).expect("still there"), "text");
 }
@@ -49,8 +49,8 @@ fn a_directory_that_cannot_be_written() {
 fn a_directory_of_something_else() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("thesis.txt"), "precious").expect("writable");
-    let said = refused(&serve_in(dir.path()));
-    assert!(said.contains(dir.path().to_str().expect("text")), "{said}");
+    let reported = refused(&serve_in(dir.path()));
+    assert!(reported.contains(dir.path().to_str().expect("text")), "{reported}");
     assert_eq!(fs::read_dir(dir.path()).expect("readable").count(), 1, "files were added");
 }
 
@@ -68,8 +68,8 @@ async fn a_directory_of_a_newer_format() {
     let mut stamped: serde_json::Value = serde_json::from_str(&text).expect("JSON");
     stamped["format_version"] = 99.into();
     fs::write(&meta, stamped.to_string()).expect("writable");
-    let said = refused(&node.arguments());
-    assert!(said.contains("99") && said.contains("newer lograft"), "{said}");
+    let reported = refused(&node.arguments());
+    assert!(reported.contains("99") && reported.contains("newer lograft"), "{reported}");
     fs::write(&meta, text).expect("writable");
     node.start();
     node.eventually_gets("ready", |_| true).await;
@@ -92,9 +92,9 @@ async fn a_directory_of_an_older_format() {
         paths.map(|path| (fs::read(&path).expect("readable"), path)).collect::<BTreeSet<_>>()
     };
     let before = files();
-    let said = refused(&node.arguments());
+    let reported = refused(&node.arguments());
     for part in ["has format 2", "`lograft backup`", "`lograft restore`"] {
-        assert!(said.contains(part), "{said}");
+        assert!(reported.contains(part), "{reported}");
     }
     assert!(files() == before, "the directory was changed");
 }
@@ -110,6 +110,6 @@ async fn pitfall_35_a_directory_of_another_node() {
         .find(|argument| argument.starts_with("--data-dir"))
         .expect("the flag is set")
         .clone_from(&theirs);
-    let said = refused(&arguments);
-    assert!(said.contains("n1") && said.contains("n2"), "{said}");
+    let reported = refused(&arguments);
+    assert!(reported.contains("n1") && reported.contains("n2"), "{reported}");
 }

@@ -6,13 +6,13 @@ use lograft::proto::v1;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::support::{Cluster, PATIENCE, free_ports, run};
+use crate::support::{Cluster, TIMEOUT, free_ports, run};
 
 /// Whoever runs these tests may do so below `nohup`, and then nothing hears SIGHUP.
-const HEARS_HANGUPS: &str = "--default-signal=HUP";
+const DEFAULT_SIGHUP: &str = "--default-signal=HUP";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_ends_a_node_in_order() {
+async fn sigterm_stops_a_node_gracefully() {
     let mut cluster = Cluster::start(3).await;
     cluster.nodes[0].set("a", "1").await.expect("acknowledged");
     for node in &mut cluster.nodes {
@@ -35,14 +35,14 @@ async fn a_renamed_audit_log_goes_on_in_a_new_file_and_sighup_stops_no_node() {
     let audit = node.data_dir.with_extension("audit");
     node.flags.push(format!("--audit-log={}", audit.display()));
     let mut hearing = Command::new("env");
-    hearing.arg(HEARS_HANGUPS).arg(crate::support::program()).args(node.arguments());
+    hearing.arg(DEFAULT_SIGHUP).arg(crate::support::program()).args(node.arguments());
     node.start_as(hearing);
     node.eventually_sets("before", "v").await;
     std::fs::rename(&audit, audit.with_extension("1")).expect("it is there");
     node.signal(Signal::HUP);
     let begun = Instant::now();
     let lines = loop {
-        assert!(begun.elapsed() < PATIENCE, "{}", node.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "{}", node.log_tail());
         node.set("after", "v").await.expect("it goes on");
         match std::fs::read_to_string(&audit) {
             Ok(lines) if lines.contains("after") => break lines,
@@ -54,13 +54,13 @@ async fn a_renamed_audit_log_goes_on_in_a_new_file_and_sighup_stops_no_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_end_of_its_terminal_ends_a_node_in_order() {
+async fn a_terminal_hangup_stops_a_node_gracefully() {
     let mut cluster = Cluster::new(1);
     let node = &mut cluster.nodes[0];
     let (program, arguments, log) = (crate::support::program(), node.arguments().join(" "), node.log_path());
     let mut terminal = Command::new("env");
     let command = format!("{program} {arguments} >>{} 2>&1", log.display());
-    terminal.args([HEARS_HANGUPS, "script", "-qc", &command, "/dev/null"]);
+    terminal.args([DEFAULT_SIGHUP, "script", "-qc", &command, "/dev/null"]);
     node.start_as(terminal);
     node.eventually_sets("k", "v").await;
     node.kill();
@@ -70,10 +70,10 @@ async fn the_end_of_its_terminal_ends_a_node_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_signal_ends_a_node_at_once() {
+async fn a_second_signal_stops_a_node_at_once() {
     for (signal, code) in [(Signal::TERM, 143), (Signal::INT, 130)] {
         let mut cluster = Cluster::new(3);
-        cluster.found();
+        cluster.bootstrap();
         let node = &mut cluster.nodes[0];
         node.start();
         node.eventually_status().await;
@@ -106,7 +106,7 @@ async fn pitfall_35_a_second_process_on_a_data_directory_does_not_start() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_port_in_use_is_said_in_a_line() {
+async fn a_port_in_use_is_reported_in_one_line() {
     let cluster = Cluster::start(1).await;
     let data_dir = tempfile::tempdir().expect("a directory");
     let client = format!("--listen-client-urls=http://127.0.0.1:{}", cluster.nodes[0].client_port);
@@ -114,12 +114,12 @@ async fn a_port_in_use_is_said_in_a_line() {
     let data = format!("--data-dir={}", data_dir.path().join("n").display());
     let (code, _, errors) = run(&["serve", &client, &peer, &data]);
     assert_eq!(code, 1, "{errors}");
-    let said = errors.lines().last().expect("a line");
-    assert!(said.contains("cannot listen on") && said.contains("--listen-client-urls"), "{errors}");
+    let reported = errors.lines().last().expect("a line");
+    assert!(reported.contains("cannot listen on") && reported.contains("--listen-client-urls"), "{errors}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_flags_of_another_cluster_change_nothing_and_that_is_said() {
+async fn the_flags_of_another_cluster_are_ignored_and_reported() {
     let mut cluster = Cluster::start(3).await;
     cluster.heal("before", "").await;
     let node = &mut cluster.nodes[0];

@@ -12,7 +12,7 @@ use lograft::proto::v1;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
-use crate::support::{Cluster, PATIENCE, pause, program};
+use crate::support::{Cluster, TIMEOUT, pause, program};
 
 /// Microseconds since 1970; strace prints seconds.
 type Micros = u64;
@@ -121,9 +121,9 @@ async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
     let leader = &cluster.nodes[cluster.leader().await];
     let mut client = leader.kv().await.expect("a connection");
     let mut windows = Vec::new();
-    for place in 0..20 {
+    for index in 0..20 {
         let request =
-            v1::SetRequest { key: format!("k{place}"), value: "v".to_owned(), ..Default::default() };
+            v1::SetRequest { key: format!("k{index}"), value: "v".to_owned(), ..Default::default() };
         let sent = now();
         client.set(request).await.expect("acknowledged");
         windows.push(Window { sent, answered: now() });
@@ -133,11 +133,11 @@ async fn pitfall_14_no_set_is_answered_before_a_majority_has_flushed_it() {
         node.terminate();
         nodes.push(flushes(&finished_trace(&node.data_dir.with_extension("strace")).await));
     }
-    for (place, window) in windows.iter().enumerate() {
+    for (index, window) in windows.iter().enumerate() {
         let flushed = nodes_that_flushed(*window, &nodes);
         assert!(
             flushed >= 2,
-            "Set {place} was acknowledged when only {flushed} nodes had flushed: {window:?}\n{nodes:?}"
+            "Set {index} was acknowledged when only {flushed} nodes had flushed: {window:?}\n{nodes:?}"
         );
     }
     let longest = windows.iter().map(|window| window.answered - window.sent).max();
@@ -152,14 +152,14 @@ async fn finished_trace(path: &std::path::Path) -> String {
         if trace.lines().last().is_some_and(|line| line.contains("+++ exited with 0 +++")) {
             return trace;
         }
-        assert!(begun.elapsed() < PATIENCE, "strace does not end: {trace}");
+        assert!(begun.elapsed() < TIMEOUT, "strace does not end: {trace}");
         pause().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs strace: cargo test --test processes -- --ignored strace"]
-async fn a_node_that_waits_for_its_disk_says_so_and_ends_at_a_second_signal() {
+async fn a_node_that_waits_for_its_disk_logs_it_and_exits_at_a_second_signal() {
     let mut cluster = Cluster::start(1).await;
     let node = &mut cluster.nodes[0];
     // From now on each flush takes ten minutes, as on a file system that is frozen.
@@ -171,7 +171,7 @@ async fn a_node_that_waits_for_its_disk_says_so_and_ends_at_a_second_signal() {
     let begun = Instant::now();
     while !std::fs::read_to_string(&traced).expect("it runs").contains(&format!("TracerPid:\t{}", slow.id()))
     {
-        assert!(begun.elapsed() < PATIENCE, "strace does not attach");
+        assert!(begun.elapsed() < TIMEOUT, "strace does not attach");
         pause().await;
     }
     let mut client = node.kv().await.expect("a connection");
@@ -183,7 +183,7 @@ async fn a_node_that_waits_for_its_disk_says_so_and_ends_at_a_second_signal() {
     }
     node.signal(Signal::TERM);
     node.eventually_logs("the disk has not finished the last flush").await;
-    assert_eq!(node.ended_by_itself(), None, "it waits");
+    assert_eq!(node.try_wait(), None, "it waits");
     node.signal(Signal::TERM);
     node.eventually_logs("told to stop again").await;
     // strace still holds the thread that it delays, and thus the process.

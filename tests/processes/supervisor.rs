@@ -9,13 +9,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
 use crate::support::ports::free_row;
-use crate::support::{PATIENCE, pause, program, run};
+use crate::support::{TIMEOUT, pause, program, run};
 
 /// A running `lograft cluster`. Dropping it kills it, and its nodes end with it.
 pub(super) struct Supervisor {
     process: Child,
     pub(super) base: u16,
-    news: PathBuf,
+    output: PathBuf,
     pub(super) dir: PathBuf,
 }
 
@@ -26,8 +26,8 @@ impl Supervisor {
 
     /// With more flags.
     pub(super) fn start_with(dir: &Path, base: u16, flags: &[&str]) -> Self {
-        let news = dir.with_extension("news");
-        let out = fs::File::create(&news).expect("a file");
+        let output = dir.with_extension("news");
+        let out = fs::File::create(&output).expect("a file");
         let errors = out.try_clone().expect("a file");
         let process = Command::new(program())
             .args(arguments(dir, base))
@@ -37,24 +37,24 @@ impl Supervisor {
             .stderr(errors)
             .spawn()
             .expect("the cluster starts");
-        Self { process, base, news, dir: dir.to_owned() }
+        Self { process, base, output, dir: dir.to_owned() }
     }
 
     /// Waits for a line of news that contains this text, after the lines in `seen`.
-    pub(super) async fn says(&self, text: &str, seen: usize) -> String {
+    pub(super) async fn wait_for_log(&self, text: &str, seen: usize) -> String {
         let begun = Instant::now();
         loop {
-            let news = self.news();
-            if let Some(line) = news.lines().skip(seen).find(|line| line.contains(text)) {
+            let output = self.output();
+            if let Some(line) = output.lines().skip(seen).find(|line| line.contains(text)) {
                 return line.to_owned();
             }
-            assert!(begun.elapsed() < PATIENCE, "no news of {text:?}:\n{news}");
+            assert!(begun.elapsed() < TIMEOUT, "no news of {text:?}:\n{output}");
             pause().await;
         }
     }
 
-    fn news(&self) -> String {
-        fs::read_to_string(&self.news).expect("text")
+    fn output(&self) -> String {
+        fs::read_to_string(&self.output).expect("text")
     }
 
     pub(super) fn data_dir(&self, node: usize) -> PathBuf {
@@ -76,7 +76,7 @@ impl Supervisor {
         kill_process(Pid::from_child(&self.process), Signal::TERM).expect("it runs");
         let begun = Instant::now();
         while self.process.try_wait().expect("a child of this process").is_none() {
-            assert!(begun.elapsed() < PATIENCE, "it does not stop:\n{}", self.news());
+            assert!(begun.elapsed() < TIMEOUT, "it does not stop:\n{}", self.output());
             pause().await;
         }
     }
@@ -91,9 +91,9 @@ impl Drop for Supervisor {
 }
 
 fn arguments(dir: &Path, base: u16) -> Vec<String> {
-    let words =
+    let args =
         ["cluster", "--base-client-port", &base.to_string(), "--data-dir", dir.to_str().expect("text")];
-    words.map(str::to_owned).to_vec()
+    args.map(str::to_owned).to_vec()
 }
 
 /// The first of the ports for three nodes.
@@ -105,28 +105,28 @@ pub(super) fn six_ports() -> u16 {
 async fn pitfall_34_a_member_never_starts_with_an_empty_directory_in_place_of_its_own() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     assert_eq!(cluster.set(1, "a").0, 0);
 
     let moved = data.path().join("moved");
     fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
-    let seen = cluster.news().lines().count();
-    Supervisor::kill(&cluster.says("n2 runs", 0).await);
-    let line = cluster.says("n2 is not started", seen).await;
+    let seen = cluster.output().lines().count();
+    Supervisor::kill(&cluster.wait_for_log("n2 runs", 0).await);
+    let line = cluster.wait_for_log("n2 is not started", seen).await;
     assert!(line.contains("n2.lograft is gone") && line.contains("lose acknowledged writes"), "{line}");
     assert!(!cluster.data_dir(2).exists(), "something took its place");
     let (code, _, errors) = cluster.set(3, "b");
     assert_eq!(code, 0, "the others serve: {errors}");
 
     fs::rename(&moved, cluster.data_dir(2)).expect("its place is free");
-    cluster.says("n2 runs again", seen).await;
+    cluster.wait_for_log("n2 runs again", seen).await;
     cluster.stop().await;
 
     // The same at the start of the whole cluster.
     fs::rename(cluster.data_dir(2), &moved).expect("a data directory");
     let mut cluster = Supervisor::start(&cluster.dir.clone(), cluster.base);
-    cluster.says("n2 is not started", 0).await;
-    cluster.says("leads", 0).await;
+    cluster.wait_for_log("n2 is not started", 0).await;
+    cluster.wait_for_log("leads", 0).await;
     assert_eq!(cluster.set(1, "c").0, 0);
     assert!(!cluster.data_dir(2).exists(), "something took its place");
     cluster.stop().await;
@@ -136,7 +136,7 @@ async fn pitfall_34_a_member_never_starts_with_an_empty_directory_in_place_of_it
 async fn a_second_cluster_on_the_same_directory_is_refused() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start(&data.path().join("data"), six_ports());
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     let second = arguments(&cluster.dir, six_ports());
     let (code, output, errors) = run(&second.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!((code, output.as_str()), (1, ""), "{errors}");

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::support::ports::free_row;
-use crate::support::{Cluster, Node, PATIENCE, program, run};
+use crate::support::{Cluster, Node, TIMEOUT, program, run};
 
 /// The end at which systemd listens.
 struct Systemd {
@@ -21,7 +21,7 @@ impl Systemd {
     fn new(dir: &Path) -> Self {
         let path = dir.join("notify");
         let socket = UnixDatagram::bind(&path).expect("a new path");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         Self { socket, path }
     }
 
@@ -32,17 +32,17 @@ impl Systemd {
     }
 
     /// Waits for a message with these words, and returns it.
-    fn hears(&self, words: &str) -> String {
-        let mut heard = Vec::new();
+    fn wait_for_message(&self, expected: &str) -> String {
+        let mut received = Vec::new();
         let mut buffer = [0; 4096];
         loop {
             let read = self.socket.recv(&mut buffer);
-            let length = read.unwrap_or_else(|error| panic!("{words:?}: {error}, after {heard:?}"));
+            let length = read.unwrap_or_else(|error| panic!("{expected:?}: {error}, after {received:?}"));
             let message = String::from_utf8_lossy(&buffer[..length]).into_owned();
-            if message.contains(words) {
+            if message.contains(expected) {
                 return message;
             }
-            heard.push(message);
+            received.push(message);
         }
     }
 }
@@ -62,8 +62,8 @@ async fn the_first_of_three_new_nodes_is_started_before_the_others_are_there() {
     let systemd = Systemd::new(dir.path());
     let mut cluster = Cluster::new(3);
     systemd.start(&mut cluster.nodes[0]);
-    let said = systemd.hears("READY=1");
-    assert!(said.contains("STATUS=") && said.contains("n2 and n3"), "{said}");
+    let reported = systemd.wait_for_message("READY=1");
+    assert!(reported.contains("STATUS=") && reported.contains("n2 and n3"), "{reported}");
     // Who asks it hears the same, and a supervisor that looks whether it lives leaves it alone.
     let node = &cluster.nodes[0];
     assert!(http(node, "/livez").await.starts_with("HTTP/1.1 200"));
@@ -78,7 +78,7 @@ async fn the_first_of_three_new_nodes_is_started_before_the_others_are_there() {
     cluster.nodes[2].start();
     cluster.ready().await;
     assert_eq!(cluster.nodes[0].terminate().code(), Some(0));
-    systemd.hears("STOPPING=1");
+    systemd.wait_for_message("STOPPING=1");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,11 +88,11 @@ async fn a_member_is_started_without_a_majority_and_a_new_one_without_its_cluste
     let mut cluster = Cluster::start(3).await;
     cluster.nodes.iter_mut().for_each(Node::kill);
     systemd.start(&mut cluster.nodes[0]);
-    systemd.hears("READY=1");
+    systemd.wait_for_message("READY=1");
     let mut joining = Cluster::new(3);
     joining.nodes[0].flags.push("--initial-cluster-state=existing".to_owned());
     systemd.start(&mut joining.nodes[0]);
-    systemd.hears("READY=1");
+    systemd.wait_for_message("READY=1");
 }
 
 #[test]
@@ -104,14 +104,17 @@ fn a_cluster_on_one_machine_is_one_service() {
     command.args(["cluster", "--base-client-port", &base, "--data-dir"]).arg(dir.path().join("data"));
     command.env("NOTIFY_SOCKET", &systemd.path).stdin(Stdio::null()).stdout(Stdio::null());
     let mut cluster = Ended(command.spawn().expect("it starts"));
-    let said = systemd.hears("");
-    assert!(said.contains("READY=1") && said.contains("3 nodes"), "{said}: its nodes tell systemd nothing");
+    let reported = systemd.wait_for_message("");
+    assert!(
+        reported.contains("READY=1") && reported.contains("3 nodes"),
+        "{reported}: its nodes tell systemd nothing"
+    );
     rustix::process::kill_process(
         rustix::process::Pid::from_child(&cluster.0),
         rustix::process::Signal::TERM,
     )
     .expect("it runs");
-    assert_eq!(systemd.hears(""), "STOPPING=1\n");
+    assert_eq!(systemd.wait_for_message(""), "STOPPING=1\n");
     cluster.0.wait().expect("a child of this process");
 }
 

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::members::peer_url_of;
 use crate::supervisor::{Supervisor, six_ports};
-use crate::support::{Cluster, Node, PATIENCE, pause, program, run};
+use crate::support::{Cluster, Node, TIMEOUT, pause, program, run};
 
 /// The files of a client: whom it trusts, and who it is.
 pub(super) fn files(trusted: &Path, own: &Path, name: &str) -> TlsFiles {
@@ -41,17 +41,17 @@ async fn taken(dir: &Path, times: usize) {
         let log = || fs::read_to_string(dir.join(format!("n{node}.log"))).expect("a log");
         // One line for each port.
         while log().matches("new connections use the new files").count() < 2 * times {
-            assert!(begun.elapsed() < PATIENCE, "n{node} does not take the files:\n{}", log());
+            assert!(begun.elapsed() < TIMEOUT, "n{node} does not take the files:\n{}", log());
             pause().await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_with_certificates_changes_its_authority_under_load_and_refuses_nobody() {
+async fn a_tls_cluster_rotates_its_ca_under_load_and_refuses_no_client() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     let (base, certs) = (cluster.base, cluster.dir.join("certs"));
     let (new, old) = (data.path().join("new"), data.path().join("old"));
     let made = |arguments: &[&str]| {
@@ -120,7 +120,7 @@ async fn a_cluster_with_certificates_changes_its_authority_under_load_and_refuse
 async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports_it() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     let certs = cluster.dir.join("certs");
     let file = |name: &str| certs.join(name).into_os_string().into_string().expect("text");
     let made = run(&["cert", "node", "web1", "--dir", &file("")]);
@@ -139,7 +139,7 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
         if ["n1", "n2", "n3"].iter().all(|node| findings.contains(&format!("not for {node}"))) {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "{findings}{errors}");
+        assert!(begun.elapsed() < TIMEOUT, "{findings}{errors}");
         pause().await;
     }
     write(cluster.base, files(&certs, &certs, "admin")).await.expect("the old certificates are still in use");
@@ -150,22 +150,22 @@ async fn a_cluster_survives_a_renewal_with_the_wrong_name_and_the_doctor_reports
 
 /// The configuration of n3 has no n4, and its certificate is for no cluster: n3 has to ask the others who n4 is.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_away_believes_a_leader_that_came_meanwhile() {
+async fn a_member_that_was_away_trusts_a_leader_that_joined_meanwhile() {
     let data = tempfile::tempdir().expect("a directory");
     let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
-    cluster.says("the cluster is ready", 0).await;
+    cluster.wait_for_log("the cluster is ready", 0).await;
     let certs = cluster.dir.join("certs");
     let file = |name: &str| certs.join(name).into_os_string().into_string().expect("text");
     let client = ["--cacert", &file("ca.crt"), "--cert", &file("admin.crt"), "--key", &file("admin.key")];
-    let call = |node: u16, words: &[&str]| {
+    let call = |node: u16, args: &[&str]| {
         let endpoint = format!("https://127.0.0.1:{}", cluster.base + 2 * node);
-        run(&[words, &client, &["--endpoints", &endpoint]].concat())
+        run(&[args, &client, &["--endpoints", &endpoint]].concat())
     };
     // Without its directory it is not started again.
     let away = data.path().join("away");
     fs::rename(cluster.data_dir(3), &away).expect("a data directory");
-    Supervisor::kill(&cluster.says("n3 runs", 0).await);
-    cluster.says("n3 is not started", 0).await;
+    Supervisor::kill(&cluster.wait_for_log("n3 runs", 0).await);
+    cluster.wait_for_log("n3 is not started", 0).await;
 
     let mut joining = Cluster::new(1);
     let fourth = &mut joining.nodes[0];
@@ -173,12 +173,12 @@ async fn a_member_that_was_away_believes_a_leader_that_came_meanwhile() {
     let made = run(&["cert", "node", "n4", "--dir", &certs.display().to_string()]);
     assert_eq!(made.0, 0, "{made:?}");
     let begun = Instant::now();
-    let until_done = async |words: &[&str]| loop {
-        let (code, _, errors) = call(0, words);
+    let until_done = async |args: &[&str]| loop {
+        let (code, _, errors) = call(0, args);
         if code == 0 {
             return;
         }
-        assert!(begun.elapsed() < PATIENCE, "{words:?}: {errors}");
+        assert!(begun.elapsed() < TIMEOUT, "{args:?}: {errors}");
         pause().await;
     };
     until_done(&["member", "add", "n4", &url]).await;
@@ -206,7 +206,7 @@ async fn a_member_that_was_away_believes_a_leader_that_came_meanwhile() {
         if output == "k\nv\n" {
             break;
         }
-        assert!(begun.elapsed() < PATIENCE, "n3 does not believe n4: {errors}\n{}", fourth.log_tail());
+        assert!(begun.elapsed() < TIMEOUT, "n3 does not believe n4: {errors}\n{}", fourth.log_tail());
         pause().await;
     }
     until_done(&["move-leader", "n1"]).await;
@@ -233,7 +233,7 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
     }
     // No flag says where a node is, but that it listens there.
     let speak_tls = |node: &mut Node| {
-        node.is_told_the_members = false;
+        node.has_initial_cluster = false;
         let listens =
             |argument: &String| argument.replace("listen-peer-urls=http:", "listen-peer-urls=https:");
         let mut command = Command::new(program());
@@ -244,7 +244,7 @@ async fn a_running_cluster_turns_on_tls_between_its_nodes_one_by_one() {
     let is_known = async |node: &Node| {
         let begun = Instant::now();
         while peer_url_of(node, &node.name).await.as_ref() != Some(&url(node)) {
-            assert!(begun.elapsed() < PATIENCE, "the cluster does not hear of it: {}", node.log_tail());
+            assert!(begun.elapsed() < TIMEOUT, "the cluster does not hear of it: {}", node.log_tail());
             pause().await;
         }
     };

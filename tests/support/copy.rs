@@ -15,12 +15,12 @@ pub(crate) struct Copy {
     /// Everything up to this revision was told.
     pub(crate) complete: u64,
     pub(crate) changes: usize,
-    pub(crate) differences: usize,
+    pub(crate) diffs: usize,
 }
 
 impl Copy {
     /// Takes the next response. Its changes must be news, and in order unless they are a difference.
-    pub(crate) fn hear(&mut self, response: v1::WatchResponse) {
+    pub(crate) fn apply(&mut self, response: v1::WatchResponse) {
         if response.restart {
             self.keys.clear();
         } else {
@@ -28,12 +28,12 @@ impl Copy {
             assert!(now >= before, "everything up to {before} was told, and now only up to {now}");
         }
         self.changes += response.events.len();
-        self.differences += usize::from(response.net);
+        self.diffs += usize::from(response.coalesced);
         let mut last = self.complete;
         for event in response.events {
             let r#type = event.r#type();
             let kv = event.kv.expect("a key");
-            if !response.net {
+            if !response.coalesced {
                 let revision = kv.mod_revision;
                 assert!(revision > self.complete, "{} at {revision} was told before", kv.key);
                 assert!(

@@ -16,7 +16,7 @@ use lograft::config::{Layers, ServerConfig};
 use lograft::proto::v1;
 use lograft::proto::v1::cluster_client::ClusterClient;
 use lograft::proto::v1::kv_client::KvClient;
-use lograft::server::found_directory;
+use lograft::server::bootstrap_directory;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -27,7 +27,7 @@ pub(crate) use ports::free_ports;
 pub(crate) use watchers::Watchers;
 
 /// Nothing here takes this long on the slowest machine. After this time a test fails instead of hanging.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three nodes, or one. Dropping it kills its processes.
 pub(crate) struct Cluster {
@@ -38,7 +38,7 @@ pub(crate) struct Cluster {
 
 /// A node's files and ports.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct NodeLayout {
     pub(crate) data_dir: PathBuf,
     /// The file for its log output, in all its lives.
     pub(crate) log_path: PathBuf,
@@ -58,9 +58,9 @@ pub(crate) struct Node {
     /// Flags other than its name, files and addresses.
     pub(crate) flags: Vec<String>,
     /// Its command line lists the first members.
-    pub(crate) is_told_the_members: bool,
+    pub(crate) has_initial_cluster: bool,
     /// The number of starts, including the one in progress.
-    pub(crate) lives: Arc<AtomicU64>,
+    pub(crate) start_count: Arc<AtomicU64>,
     log_path: PathBuf,
     members: String,
     process: Option<Child>,
@@ -81,32 +81,32 @@ impl Cluster {
     pub(crate) fn new(count: usize) -> Self {
         let data = tempfile::tempdir().expect("a directory");
         let ports = free_ports(2 * count);
-        let places = (0..count).map(|place| Place {
-            data_dir: data.path().join(format!("n{}", place + 1)),
-            log_path: data.path().join(format!("n{}.log", place + 1)),
-            client_port: ports[2 * place],
-            peer_port: ports[2 * place + 1],
-            advertised_port: ports[2 * place + 1],
+        let layouts = (0..count).map(|index| NodeLayout {
+            data_dir: data.path().join(format!("n{}", index + 1)),
+            log_path: data.path().join(format!("n{}.log", index + 1)),
+            client_port: ports[2 * index],
+            peer_port: ports[2 * index + 1],
+            advertised_port: ports[2 * index + 1],
         });
-        let Self { nodes, .. } = Self::placed(places.collect());
+        let Self { nodes, .. } = Self::with_layouts(layouts.collect());
         Self { nodes, _data: Some(data) }
     }
 
     /// A cluster with its nodes at these places, n1 first, not started yet.
-    pub(crate) fn placed(places: Vec<Place>) -> Self {
-        let members = places.iter().enumerate();
+    pub(crate) fn with_layouts(layouts: Vec<NodeLayout>) -> Self {
+        let members = layouts.iter().enumerate();
         let members: Vec<_> = members
-            .map(|(at, place)| format!("n{}=http://127.0.0.1:{}", at + 1, place.advertised_port))
+            .map(|(at, layout)| format!("n{}=http://127.0.0.1:{}", at + 1, layout.advertised_port))
             .collect();
-        let nodes = places.into_iter().enumerate().map(|(at, place)| Node {
+        let nodes = layouts.into_iter().enumerate().map(|(at, layout)| Node {
             name: format!("n{}", at + 1),
-            data_dir: place.data_dir,
-            client_port: place.client_port,
-            peer_port: place.peer_port,
+            data_dir: layout.data_dir,
+            client_port: layout.client_port,
+            peer_port: layout.peer_port,
             flags: Vec::new(),
-            is_told_the_members: true,
-            lives: Arc::default(),
-            log_path: place.log_path,
+            has_initial_cluster: true,
+            start_count: Arc::default(),
+            log_path: layout.log_path,
             members: members.join(","),
             process: None,
         });
@@ -125,12 +125,12 @@ impl Cluster {
     }
 
     /// Makes the data directories of all first members, so that each of them starts without asking the others.
-    pub(crate) fn found(&self) {
+    pub(crate) fn bootstrap(&self) {
         for node in &self.nodes {
             let settings: Vec<_> = node.arguments().iter().filter_map(|flag| setting(flag)).collect();
             let layers = Layers::merge(&settings, &|_| None, None).expect("these settings are valid");
             let config = ServerConfig::from_layers(&layers).expect("these settings are valid");
-            found_directory(&config).expect("the directory is new");
+            bootstrap_directory(&config).expect("the directory is new");
         }
     }
 
@@ -145,16 +145,16 @@ impl Cluster {
     pub(crate) async fn leader(&self) -> usize {
         let begun = Instant::now();
         loop {
-            for (place, node) in self.nodes.iter().enumerate() {
+            for (index, node) in self.nodes.iter().enumerate() {
                 if node.process.is_some()
                     && let Ok(status) = node.status().await
                     && status.role == "leader"
                     && node.kv().await.is_ok()
                 {
-                    return place;
+                    return index;
                 }
             }
-            assert!(begun.elapsed() < PATIENCE, "no node leads");
+            assert!(begun.elapsed() < TIMEOUT, "no node leads");
             pause().await;
         }
     }
@@ -166,7 +166,7 @@ impl Cluster {
             while let Err(error) = node.set(key, value).await {
                 let passing = [Code::ResourceExhausted, Code::Unavailable];
                 assert!(passing.contains(&error.code()), "{error}");
-                assert!(begun.elapsed() < PATIENCE, "{}: {error}", node.name);
+                assert!(begun.elapsed() < TIMEOUT, "{}: {error}", node.name);
                 pause().await;
             }
         }
@@ -188,7 +188,7 @@ impl Cluster {
             if seen.iter().all(|status| status.as_ref().ok() == seen[0].as_ref().ok() && status.is_ok()) {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "the nodes do not converge: {seen:?}");
+            assert!(begun.elapsed() < TIMEOUT, "the nodes do not converge: {seen:?}");
             pause().await;
         }
     }
@@ -210,7 +210,7 @@ impl Node {
             format!("--listen-client-urls=http://127.0.0.1:{}", self.client_port),
             format!("--listen-peer-urls=http://127.0.0.1:{}", self.peer_port),
         ];
-        if self.is_told_the_members {
+        if self.has_initial_cluster {
             arguments.push(format!("--initial-cluster={}", self.members));
         }
         arguments.extend(self.flags.iter().cloned());
@@ -229,8 +229,8 @@ impl Node {
             client_port: ports[0],
             peer_port: ports[1],
             flags: self.flags.clone(),
-            is_told_the_members: self.is_told_the_members,
-            lives: Arc::default(),
+            has_initial_cluster: self.has_initial_cluster,
+            start_count: Arc::default(),
             members: self.members.clone(),
             process: None,
         }
@@ -254,7 +254,7 @@ impl Node {
         let log =
             std::fs::OpenOptions::new().create(true).append(true).open(self.log_path()).expect("a log file");
         let stdout = log.try_clone().expect("a log file");
-        self.lives.fetch_add(1, Ordering::SeqCst);
+        self.start_count.fetch_add(1, Ordering::SeqCst);
         let process =
             command.stdin(Stdio::null()).stdout(stdout).stderr(log).spawn().expect("the node starts");
         self.process = Some(process);
@@ -273,14 +273,14 @@ impl Node {
     }
 
     /// How it ended, if the test did not end it.
-    pub(crate) fn ended_by_itself(&mut self) -> Option<ExitStatus> {
+    pub(crate) fn try_wait(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(|process| process.try_wait().expect("a child of this process"))
     }
 
     /// Starts it with a limit of this many file descriptors.
-    pub(crate) fn start_with_descriptors(&mut self, most: u32) {
+    pub(crate) fn start_with_descriptors(&mut self, limit: u32) {
         let mut command = Command::new("sh");
-        command.args(["-c", "ulimit -n \"$0\" && exec \"$@\""]).arg(most.to_string());
+        command.args(["-c", "ulimit -n \"$0\" && exec \"$@\""]).arg(limit.to_string());
         command.arg(program()).args(self.arguments());
         self.start_as(command);
     }
@@ -380,7 +380,7 @@ impl Node {
                     }
                 }
                 // On a busy machine a leader may be replaced without any fault.
-                Err(error) => assert!(begun.elapsed() < PATIENCE, "{}: {error}", self.name),
+                Err(error) => assert!(begun.elapsed() < TIMEOUT, "{}: {error}", self.name),
             }
         }
     }
@@ -392,7 +392,7 @@ impl Node {
             // A new node closes its ports once, when it has become a member.
             let is_cut = std::error::Error::source(&error).is_some();
             assert!(is_cut || error.code() == Code::Unavailable, "{error}");
-            assert!(begun.elapsed() < PATIENCE, "{}: {error}", self.name);
+            assert!(begun.elapsed() < TIMEOUT, "{}: {error}", self.name);
             pause().await;
         }
     }
@@ -405,7 +405,7 @@ impl Node {
             if found.as_ref().is_ok_and(|value| wanted(value.as_deref())) {
                 return;
             }
-            assert!(begun.elapsed() < PATIENCE, "{}: {found:?}\n{}", self.name, self.log_tail());
+            assert!(begun.elapsed() < TIMEOUT, "{}: {found:?}\n{}", self.name, self.log_tail());
             pause().await;
         }
     }
@@ -417,7 +417,7 @@ impl Node {
             match self.status().await {
                 Ok(status) => return status,
                 Err(error) => {
-                    assert!(begun.elapsed() < PATIENCE, "{}: {error}\n{}", self.name, self.log_tail())
+                    assert!(begun.elapsed() < TIMEOUT, "{}: {error}\n{}", self.name, self.log_tail())
                 }
             }
             pause().await;
@@ -431,16 +431,16 @@ impl Node {
     }
 
     /// The lines of its log with these words.
-    pub(crate) fn logged(&self, words: &str) -> Vec<String> {
+    pub(crate) fn logged(&self, needle: &str) -> Vec<String> {
         let log = std::fs::read_to_string(self.log_path()).unwrap_or_default();
-        log.lines().filter(|line| line.contains(words)).map(str::to_owned).collect()
+        log.lines().filter(|line| line.contains(needle)).map(str::to_owned).collect()
     }
 
     /// Waits until its log has a line with these words.
-    pub(crate) async fn eventually_logs(&self, words: &str) {
+    pub(crate) async fn eventually_logs(&self, needle: &str) {
         let begun = Instant::now();
-        while self.logged(words).is_empty() {
-            assert!(begun.elapsed() < PATIENCE, "{}: no line with {words:?}\n{}", self.name, self.log_tail());
+        while self.logged(needle).is_empty() {
+            assert!(begun.elapsed() < TIMEOUT, "{}: no line with {needle:?}\n{}", self.name, self.log_tail());
             pause().await;
         }
     }
@@ -468,7 +468,7 @@ fn wait(mut process: Child) -> ExitStatus {
         if let Some(status) = process.try_wait().expect("a child of this process") {
             return status;
         }
-        if begun.elapsed() > PATIENCE {
+        if begun.elapsed() > TIMEOUT {
             let _ = process.kill();
             panic!("the process does not end");
         }

@@ -18,9 +18,9 @@ pub(crate) fn free_row(count: u16) -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let begin = std::process::id().wrapping_mul(397);
     let candidates = std::iter::repeat_with(|| {
-        let place = begin.wrapping_add(NEXT.fetch_add(count.into(), Ordering::Relaxed));
+        let index = begin.wrapping_add(NEXT.fetch_add(count.into(), Ordering::Relaxed));
         // The last row may go beyond the others: nothing else begins there.
-        u16::try_from(FIRST + place % COUNT).expect("a port")
+        u16::try_from(FIRST + index % COUNT).expect("a port")
     });
     let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
     let mut free = candidates.take(COUNT as usize).filter(|first| (*first..first + count).all(is_free));

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::copy::{Contents, Copy};
-use super::{Cluster, Node, PATIENCE, pause};
+use super::{Cluster, Node, TIMEOUT, pause};
 
 /// They watch until this is dropped.
 pub(crate) struct Watchers(Vec<Watcher>);
@@ -44,16 +44,16 @@ impl Watchers {
                     !watcher.task.is_finished(),
                     "somebody who watches was told what cannot be: see above"
                 );
-                assert!(begun.elapsed() < PATIENCE, "{}", watcher.differs(&contents));
+                assert!(begun.elapsed() < TIMEOUT, "{}", watcher.differs(&contents));
                 pause().await;
             }
         }
     }
 
     /// How many changes they have heard of, and how many of their responses were differences.
-    pub(crate) fn heard(&self) -> (usize, usize) {
+    pub(crate) fn event_counts(&self) -> (usize, usize) {
         let copies = self.0.iter().map(Watcher::copy);
-        copies.fold((0, 0), |sum, copy| (sum.0 + copy.changes, sum.1 + copy.differences))
+        copies.fold((0, 0), |sum, copy| (sum.0 + copy.changes, sum.1 + copy.diffs))
     }
 }
 
@@ -89,9 +89,9 @@ async fn listen(options: Options, prefix: &str, copy: Arc<Mutex<Copy>>) {
     let mut watch = client.watch(request);
     loop {
         match watch.next().await {
-            Ok(response) => copy.lock().expect("nothing was wrong before").hear(response),
+            Ok(response) => copy.lock().expect("nothing was wrong before").apply(response),
             // No node has served it for a while.
-            Err(error) => assert!(error.may_pass(), "{error}"),
+            Err(error) => assert!(error.is_transient(), "{error}"),
         }
     }
 }

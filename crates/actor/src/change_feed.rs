@@ -21,7 +21,7 @@ use lograft_types::Revision;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::tenants::{Pool, Share, Tenant};
+use crate::tenants::{Pool, PoolPermit, Tenant};
 
 /// The most watches that a node serves at a time.
 ///
@@ -33,10 +33,10 @@ pub const MAX_WATCHES: usize = 10_000;
 pub struct ChangeFeed {
     state: Mutex<State>,
     /// Whether rights are checked. Each request asks this, and must not wait for a turn that is being published.
-    is_guarded: AtomicBool,
+    is_auth_enabled: AtomicBool,
     /// Tells streams that the rights have changed.
-    rights_changes: watch::Sender<()>,
-    places: Arc<Pool>,
+    auth_changes: watch::Sender<()>,
+    slots: Arc<Pool>,
     /// Cancelled when the node is about to stop.
     closing: CancellationToken,
 }
@@ -45,7 +45,7 @@ pub struct ChangeFeed {
 struct State {
     /// As of the last publication.
     present: Header,
-    guard: Option<Arc<Access>>,
+    auth_state: Option<Arc<Access>>,
     window: Window,
     /// How many watches there are.
     watches: usize,
@@ -71,7 +71,7 @@ struct Alarm {
 
 /// Why a watch does not begin, or ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoFeed {
+pub enum FeedError {
     /// The node is about to stop.
     Closed,
     /// The node serves [`MAX_WATCHES`] already.
@@ -88,7 +88,7 @@ pub struct Subscription {
     pub watcher: Watcher,
     /// Shared with the other watches of its tenant.
     pub queue: Arc<DeliveryQueue>,
-    place: Share,
+    slot: PoolPermit,
 }
 
 impl ChangeFeed {
@@ -96,7 +96,7 @@ impl ChangeFeed {
     pub fn new(present: Header, limits: &Limits) -> Self {
         let state = State {
             present,
-            guard: None,
+            auth_state: None,
             window: Window::new(limits.watch_window_bytes, present.revision),
             watches: 0,
             asleep: IntervalTree::default(),
@@ -106,9 +106,9 @@ impl ChangeFeed {
         };
         Self {
             state: Mutex::new(state),
-            is_guarded: AtomicBool::new(false),
-            rights_changes: watch::Sender::default(),
-            places: Pool::new(MAX_WATCHES),
+            is_auth_enabled: AtomicBool::new(false),
+            auth_changes: watch::Sender::default(),
+            slots: Pool::new(MAX_WATCHES),
             closing: CancellationToken::new(),
         }
     }
@@ -117,21 +117,21 @@ impl ChangeFeed {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes the next changes, after which the node is where `present` says, and `guard` says who may do what.
+    /// Publishes the next changes, after which the node is where `present` says, and `auth_state` says who may do what.
     /// `replaced`: before them, the map was replaced by one at this revision.
     pub fn publish(
         &self,
         present: Header,
-        guard: Option<&Arc<Access>>,
+        auth_state: Option<&Arc<Access>>,
         replaced: Option<Revision>,
         changes: Vec<Change>,
     ) {
         let mut state = self.state();
         state.present = present;
-        if state.guard.as_ref().map(Arc::as_ptr) != guard.map(Arc::as_ptr) {
-            state.guard = guard.cloned();
-            self.is_guarded.store(guard.is_some(), Ordering::Release);
-            self.rights_changes.send_replace(());
+        if state.auth_state.as_ref().map(Arc::as_ptr) != auth_state.map(Arc::as_ptr) {
+            state.auth_state = auth_state.cloned();
+            self.is_auth_enabled.store(auth_state.is_some(), Ordering::Release);
+            self.auth_changes.send_replace(());
         }
         if let Some(present) = replaced {
             let known = state.window.present();
@@ -170,13 +170,13 @@ impl ChangeFeed {
     }
 
     /// Who may do what, as of the last publication; `None`: rights are not checked.
-    pub fn guard(&self) -> Option<Arc<Access>> {
-        if self.is_guarded.load(Ordering::Acquire) { self.state().guard.clone() } else { None }
+    pub fn auth_state(&self) -> Option<Arc<Access>> {
+        if self.is_auth_enabled.load(Ordering::Acquire) { self.state().auth_state.clone() } else { None }
     }
 
-    /// Sees each later change of [`Self::guard`].
-    pub fn rights_changes(&self) -> watch::Receiver<()> {
-        self.rights_changes.subscribe()
+    /// Sees each later change of [`Self::auth_state`].
+    pub fn auth_changes(&self) -> watch::Receiver<()> {
+        self.auth_changes.subscribe()
     }
 
     /// How many watches there are.
@@ -190,19 +190,19 @@ impl ChangeFeed {
     }
 
     /// How many watches somebody has here.
-    pub fn watches_of(&self, tenant: Tenant) -> usize {
-        self.places.taken_by(tenant)
+    pub fn tenant_watches(&self, tenant: Tenant) -> usize {
+        self.slots.taken_by(tenant)
     }
 
     /// Begins a watch.
     ///
     /// # Errors
-    /// [`NoFeed`].
-    pub fn subscribe(self: &Arc<Self>, watcher: Watcher, tenant: Tenant) -> Result<Subscription, NoFeed> {
-        let place = self.places.take(tenant, 1).ok_or(NoFeed::Full)?;
+    /// [`FeedError`].
+    pub fn subscribe(self: &Arc<Self>, watcher: Watcher, tenant: Tenant) -> Result<Subscription, FeedError> {
+        let slot = self.slots.take(tenant, 1).ok_or(FeedError::Full)?;
         let mut state = self.state();
         if self.closing.is_cancelled() {
-            return Err(NoFeed::Closed);
+            return Err(FeedError::Closed);
         }
         state.watches += 1;
         state.next_id += 1;
@@ -213,7 +213,7 @@ impl ChangeFeed {
             state.queues.insert(tenant, Arc::downgrade(&queue));
             queue
         });
-        Ok(Subscription { feed, id, alarm: Arc::default(), watcher, queue, place })
+        Ok(Subscription { feed, id, alarm: Arc::default(), watcher, queue, slot })
     }
 }
 
@@ -230,19 +230,19 @@ impl Subscription {
     /// The next changes from the window: about `max_bytes`. If there is nothing, [`Self::woken`] waits for more.
     ///
     /// # Errors
-    /// [`NoFeed::Closed`].
-    pub fn read(&mut self, max_bytes: usize) -> Result<WindowRead, NoFeed> {
+    /// [`FeedError::Closed`].
+    pub fn read(&mut self, max_bytes: usize) -> Result<WindowRead, FeedError> {
         let mut state = self.feed.state();
         let State { window, asleep, early, .. } = &mut *state;
         if self.feed.closing.is_cancelled() {
-            return Err(NoFeed::Closed);
+            return Err(FeedError::Closed);
         }
         let sleepers = asleep.get_mut(self.watcher.range());
         let quiet_until = match sleepers.and_then(|sleepers| sleepers.remove(&self.id)) {
             Some(_) => window.present(),
             None => Revision::new(self.alarm.quiet_until.load(Ordering::Relaxed)),
         };
-        self.watcher.nothing_until(quiet_until);
+        self.watcher.advance_to(quiet_until);
         let reading = self.watcher.read(window, max_bytes);
         match reading {
             WindowRead::Nothing => {
@@ -258,7 +258,7 @@ impl Subscription {
 
     /// To whom the watch counts.
     pub const fn tenant(&self) -> Tenant {
-        self.place.tenant()
+        self.slot.tenant()
     }
 
     /// Waits until there may be something to read.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use lograft_node::limits::{KIB, Limits};
 use lograft_node::{ClientRequest, ClientResponse, ForwardRequest, ForwardResponse, RequestError, Status};
-use lograft_storage::database::{DatabaseError, SnapshotId};
+use lograft_storage::snapshot::{SnapshotError, SnapshotId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -14,12 +14,12 @@ use super::slow_requests;
 use super::timeline::Batch;
 use crate::change_feed::ChangeFeed;
 use crate::metrics::{Metrics, Stage};
-use crate::tenants::{Pool, Share, Tenant};
+use crate::tenants::{Pool, PoolPermit, Tenant};
 use crate::traces::Trace;
 
 /// Status requests, and reports of damage, that may be in the mailbox at a time. They have their own places there; more
 /// of them wait outside.
-const STATUS_PLACES: usize = 64;
+const STATUS_SLOTS: usize = 64;
 
 /// A cloneable handle to the node's actor.
 ///
@@ -34,7 +34,7 @@ pub struct NodeHandle {
     clients: mpsc::Sender<ClientMessage>,
     requests: Arc<Pool>,
     kibibytes: Arc<Pool>,
-    status_places: Arc<Semaphore>,
+    status_slots: Arc<Semaphore>,
     limits: Limits,
     leaving: Arc<AtomicBool>,
     feed: Arc<ChangeFeed>,
@@ -69,7 +69,7 @@ pub enum ClientMessage {
     /// Asks for the node's status.
     Status(StatusRequest),
     /// A database file of this node is damaged.
-    FileDamaged(DamageReport),
+    SnapshotCorrupt(CorruptionReport),
 }
 
 /// An open client request, and where its response goes: to a handler in this process.
@@ -140,22 +140,22 @@ pub struct ForwardResponder {
 #[derive(Debug)]
 pub struct StatusRequest {
     pub(crate) respond: oneshot::Sender<Status>,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// What was found when a database file was read for a client.
 #[derive(Debug)]
-pub struct DamageReport {
+pub struct CorruptionReport {
     pub(crate) id: SnapshotId,
     pub(crate) reason: String,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// Held while a request waits.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    request: Share,
-    _kibibytes: Share,
+    request: PoolPermit,
+    _kibibytes: PoolPermit,
 }
 
 impl Permit {
@@ -194,12 +194,12 @@ impl NodeHandle {
         feed: Arc<ChangeFeed>,
         metrics: Arc<Metrics>,
     ) -> (Self, mpsc::Receiver<ClientMessage>) {
-        let (clients, mailbox) = mpsc::channel(Pool::size(limits.max_pending_requests) + STATUS_PLACES);
+        let (clients, mailbox) = mpsc::channel(Pool::size(limits.max_pending_requests) + STATUS_SLOTS);
         let handle = Self {
             clients,
             requests: Pool::new(limits.max_pending_requests),
             kibibytes: Pool::new(limits.max_pending_bytes / KIB),
-            status_places: Arc::new(Semaphore::new(STATUS_PLACES)),
+            status_slots: Arc::new(Semaphore::new(STATUS_SLOTS)),
             limits,
             leaving: Arc::default(),
             feed,
@@ -295,7 +295,7 @@ impl NodeHandle {
         let Answer { result, sent_at: answered_at, batch } = answer;
         let now = Instant::now();
         let waited = now.saturating_duration_since(answered_at);
-        self.metrics.took(Stage::Answer, waited);
+        self.metrics.observe_stage(Stage::Answer, waited);
         // The actor logs the earlier stages.
         self.metrics.if_slow(waited, is_write, |others| {
             slow_requests::log(method, now - sent_at, (Stage::Answer.as_str(), waited, None), others);
@@ -336,10 +336,10 @@ impl NodeHandle {
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
     pub async fn status(&self) -> Result<Status, RequestError> {
-        let place = Arc::clone(&self.status_places).acquire_owned().await;
-        let place = place.map_err(|_| RequestError::ShuttingDown)?;
+        let slot = Arc::clone(&self.status_slots).acquire_owned().await;
+        let slot = slot.map_err(|_| RequestError::ShuttingDown)?;
         let (respond, status) = oneshot::channel();
-        let message = ClientMessage::Status(StatusRequest { respond, _place: place });
+        let message = ClientMessage::Status(StatusRequest { respond, _slot: slot });
         self.clients.send(message).await.map_err(|_| RequestError::ShuttingDown)?;
         status.await.map_err(|_| RequestError::ShuttingDown)
     }
@@ -348,11 +348,14 @@ impl NodeHandle {
     ///
     /// # Errors
     /// [`RequestError::ShuttingDown`] once the actor has ended.
-    pub async fn file_damaged(&self, id: SnapshotId, error: &DatabaseError) -> Result<(), RequestError> {
-        let place = Arc::clone(&self.status_places).acquire_owned().await;
-        let place = place.map_err(|_| RequestError::ShuttingDown)?;
-        let report = DamageReport { id, reason: error.to_string(), _place: place };
-        self.clients.send(ClientMessage::FileDamaged(report)).await.map_err(|_| RequestError::ShuttingDown)
+    pub async fn report_corruption(&self, id: SnapshotId, error: &SnapshotError) -> Result<(), RequestError> {
+        let slot = Arc::clone(&self.status_slots).acquire_owned().await;
+        let slot = slot.map_err(|_| RequestError::ShuttingDown)?;
+        let report = CorruptionReport { id, reason: error.to_string(), _slot: slot };
+        self.clients
+            .send(ClientMessage::SnapshotCorrupt(report))
+            .await
+            .map_err(|_| RequestError::ShuttingDown)
     }
 
     fn send(&self, message: ClientMessage) -> Result<(), RequestError> {

@@ -7,7 +7,7 @@
 //! Results from other threads, such as entries read back and database files, have a lane of their own.
 //!
 //! The actor never waits for a disk or a peer: the log has its own thread, and each peer has a link with an [`Outbox`].
-//! The node decides which links exist (`outlets`).
+//! The node decides which links exist (`peer_queues`).
 //!
 //! The longest way of a write leads through a follower's disk, so that comes first. A follower hands new entries to its log
 //! before it applies older ones. A leader lets its links send them before it wakes its own log thread, which may take the
@@ -22,11 +22,11 @@ mod handle;
 mod log_outbox;
 pub mod metrics;
 mod outbox;
-mod outlets;
+mod peer_queues;
 mod peers;
 pub mod rate_limited_log;
 pub mod sanitize;
-pub mod shared_answer;
+pub mod single_flight;
 mod slow_requests;
 pub mod snapshot_files;
 pub mod tasks;
@@ -50,7 +50,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use clock::Clock;
-use handle::{DamageReport, PendingRequest, StatusRequest};
+use handle::{CorruptionReport, PendingRequest, StatusRequest};
 use log_outbox::LogOutbox;
 use lograft_node::{
     ClientResponse, ClientToken, Effects, Event, ForwardFailure, ForwardResponse, ForwardToken, HaltReason,
@@ -60,7 +60,7 @@ use lograft_node::{
 use lograft_raft::ReplyTo;
 use lograft_storage::{HostOs, LogReader, LogReport, LogThread, RecoveredLog};
 use lograft_types::{Identity, LogIndex, NodeId};
-use outlets::Outlets;
+use peer_queues::PeerQueues;
 use peers::{PEER_LANE, PeerStream, PendingCall};
 use slow_requests::{SlowRequests, Timing};
 use timeline::Timeline;
@@ -68,8 +68,8 @@ use tokens::{OpenForward, OpenRequest, Tokens};
 
 pub use activity::Activity;
 pub use handle::{ClientMessage, ForwardResult, NodeHandle, PendingForward, RequestOptions};
-pub use outbox::{Outbox, Parcel};
-pub use outlets::PeerOutlets;
+pub use outbox::{OutboundMessage, Outbox};
+pub use peer_queues::PeerQueueHandle;
 pub use peers::{ActorGone, PeerEvent, PeerHandle};
 
 use crate::change_feed::ChangeFeed;
@@ -85,7 +85,7 @@ pub const TICK_MS: u64 = 10;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// How many results from other threads may wait for the actor. Few such jobs run at a time.
-const CHORES: usize = 16;
+const JOB_QUEUE_CAPACITY: usize = 16;
 
 /// The free space of the disk is measured every this many ticks: once a second.
 const SPACE_TICKS: u32 = 1000 / TICK_MS as u32;
@@ -96,7 +96,7 @@ pub struct OpenedDisk {
     /// Where its database files are.
     pub files: SnapshotFiles,
     /// The state from the newest database file.
-    pub database: StartState,
+    pub start_state: StartState,
     /// What the log held.
     pub recovered: RecoveredLog,
     /// The thread that writes the log.
@@ -128,8 +128,8 @@ pub struct Actor {
     reports: watch::Receiver<LogReport>,
     peers: mpsc::Receiver<PeerEvent>,
     /// Results from other threads.
-    chores: mpsc::Receiver<Event>,
-    chores_done: mpsc::Sender<Event>,
+    job_results: mpsc::Receiver<Event>,
+    job_done: mpsc::Sender<Event>,
     files: SnapshotFiles,
     /// The ticks until the free space of the disk is measured again.
     space_due_in: u32,
@@ -138,7 +138,7 @@ pub struct Actor {
     leaving: Arc<AtomicBool>,
     /// Shared with the handles: what has changed in the map.
     feed: Arc<ChangeFeed>,
-    outlets: Outlets,
+    peer_queues: PeerQueues,
     /// Shared with the links.
     leads: watch::Sender<bool>,
     /// Shared with the leader's stream of appends.
@@ -184,20 +184,20 @@ impl Actor {
         disk: OpenedDisk,
         reports: watch::Receiver<LogReport>,
         metrics: Arc<Metrics>,
-    ) -> (Self, NodeHandle, PeerHandle, mpsc::UnboundedReceiver<PeerOutlets>) {
-        let OpenedDisk { files, database, recovered, log, reader } = disk;
+    ) -> (Self, NodeHandle, PeerHandle, mpsc::UnboundedReceiver<PeerQueueHandle>) {
+        let OpenedDisk { files, start_state, recovered, log, reader } = disk;
         let identity = config.identity;
         let tick = Duration::from_millis(config.tick_ms);
         let (peer_handle, peers) = PeerHandle::new(identity, config.incarnation);
-        let (outlets, begins) = Outlets::new(config.limits, peer_handle.known());
+        let (peer_queues, begins) = PeerQueues::new(config.limits, peer_handle.known());
         let limits = config.limits;
         let report = reports.borrow().clone();
-        let node = Node::new(config, database, recovered, &report);
-        let feed = Arc::new(ChangeFeed::new(node.present(), &limits));
+        let node = Node::new(config, start_state, recovered, &report);
+        let feed = Arc::new(ChangeFeed::new(node.current_header(), &limits));
         // Nobody may be served before the rights are known.
-        feed.publish(node.present(), node.store().guard(), None, Vec::new());
+        feed.publish(node.current_header(), node.store().enabled_access(), None, Vec::new());
         let (handle, clients) = NodeHandle::new(limits, Arc::clone(&feed), Arc::clone(&metrics));
-        let (chores_done, chores) = mpsc::channel(CHORES);
+        let (job_done, job_results) = mpsc::channel(JOB_QUEUE_CAPACITY);
         let actor = Self {
             identity,
             node,
@@ -206,14 +206,14 @@ impl Actor {
             reader,
             reports,
             peers,
-            chores,
-            chores_done,
+            job_results,
+            job_done,
             files,
             space_due_in: SPACE_TICKS,
             clients,
             leaving: handle.leaving(),
             feed,
-            outlets,
+            peer_queues,
             leads: peer_handle.leads().clone(),
             has_clients: Arc::clone(peer_handle.has_clients()),
             requests: Tokens::default(),
@@ -263,10 +263,10 @@ impl Actor {
             }
         }
         let last = self.node.shut_down();
-        self.carry_out(last, Instant::now());
+        self.execute_effects(last, Instant::now());
         let Self { log, reports, removed, .. } = self;
         blocking(move || log.shutdown()).await;
-        match HaltReason::of_log(&reports.borrow()) {
+        match HaltReason::from_log_report(&reports.borrow()) {
             None => removed.map_or(ActorEnd::ShutDown, ActorEnd::Removed),
             Some(reason) => ActorEnd::Halted(reason),
         }
@@ -303,7 +303,7 @@ impl Actor {
                     Err(_) => return Some(HaltReason::LogFailed("its thread has ended".to_owned())),
                 },
                 Some(input) = self.peers.recv() => self.on_peer(input, &mut turn),
-                Some(event) = self.chores.recv() => turn.events.push(event),
+                Some(event) = self.job_results.recv() => turn.events.push(event),
                 () = clock.tick() => {}
                 Some(message) = self.clients.recv() => self.on_client(message, &mut turn),
             }
@@ -312,7 +312,7 @@ impl Actor {
         let Turn { events, weights, lost_links, sent_at } = turn;
         let began = Instant::now();
         for sent_at in sent_at {
-            self.metrics.took(Stage::Mailbox, began.saturating_duration_since(sent_at));
+            self.metrics.observe_stage(Stage::Mailbox, began.saturating_duration_since(sent_at));
         }
         let mut effects = self.node.begin_turn(events);
         let appended = effects.writes.iter().filter_map(|write| write.entries.last()).next_back();
@@ -326,14 +326,14 @@ impl Actor {
         let now = Instant::now();
         self.measure(appended, began, now);
         for peer in lost_links {
-            self.outlets.remember(peer, self.node.watermark_of(peer));
+            self.peer_queues.set_watermark(peer, self.node.watermark_of(peer));
         }
         if effects.halt.is_some() {
             return effects.halt;
         }
         self.unfinished = effects.unfinished;
         self.removed = self.removed.or(effects.removed);
-        self.carry_out(effects, now);
+        self.execute_effects(effects, now);
         self.turn += 1;
         for request in self.status_requests.drain(..) {
             // The caller may be gone.
@@ -351,10 +351,10 @@ impl Actor {
             self.metrics.leader_changes.inc();
         }
         if !raft.is_leader() {
-            return self.timeline.forget();
+            return self.timeline.clear();
         }
         if let Some(last) = appended {
-            self.timeline.leaves(self.turn, last, now);
+            self.timeline.record_sent(self.turn, last, now);
         }
         self.timeline.committed(raft.commit(), self.node.last_of_majority(), began, now);
     }
@@ -369,7 +369,7 @@ impl Actor {
             let Ok(input) = self.peers.try_recv() else { break };
             self.on_peer(input, turn);
         }
-        while let Ok(event) = self.chores.try_recv() {
+        while let Ok(event) = self.job_results.try_recv() {
             turn.events.push(event);
         }
         let before_clients = turn.events.len();
@@ -384,9 +384,9 @@ impl Actor {
         let ticks = clock.passed();
         if ticks > 0 {
             let active = self.streams.values().filter(|stream| stream.activity.take());
-            let heard = active.filter_map(|stream| stream.from).map(|from| Event::Heard { from });
-            turn.events.splice(before_clients..before_clients, heard.chain([Event::Ticks(ticks)]));
-            self.outlets.tick();
+            let received = active.filter_map(|stream| stream.from).map(|from| Event::PeerActivity { from });
+            turn.events.splice(before_clients..before_clients, received.chain([Event::Ticks(ticks)]));
+            self.peer_queues.tick();
             self.space_due_in = self.space_due_in.saturating_sub(ticks);
             if self.space_due_in == 0 {
                 self.space_due_in = SPACE_TICKS;
@@ -422,8 +422,8 @@ impl Actor {
                 turn.events.push(Event::Forwarded { token, request, timeout_ms });
             }
             ClientMessage::Status(request) => self.status_requests.push(request),
-            ClientMessage::FileDamaged(DamageReport { id, reason, .. }) => {
-                turn.events.push(Event::FileDamaged { id, reason });
+            ClientMessage::SnapshotCorrupt(CorruptionReport { id, reason, .. }) => {
+                turn.events.push(Event::SnapshotCorrupt { id, reason });
             }
         }
     }
@@ -453,12 +453,12 @@ impl Actor {
                 self.calls.insert(reply_to, waiting);
                 turn.events.push(Event::PeerRequest { envelope, reply_to, request });
             }
-            PeerEvent::Meeting { from, introduction, heard, respond } => {
-                let met = self.node.meet(from, &introduction, &heard);
+            PeerEvent::Handshake { from, handshake_info, watermark, respond } => {
+                let met = self.node.check_handshake(from, &handshake_info, &watermark);
                 match &met {
-                    Ok(_) => turn.events.push(Event::Handshake { from, introduction, watermark: heard }),
-                    Err(Refusal::RunsTwice { .. }) => {
-                        turn.events.push(Event::CopyRefused { from, introduction });
+                    Ok(_) => turn.events.push(Event::Handshake { from, handshake_info, watermark }),
+                    Err(Refusal::DuplicateProcess { .. }) => {
+                        turn.events.push(Event::CopyRefused { from, handshake_info });
                     }
                     Err(_) => {}
                 }
@@ -493,13 +493,13 @@ impl Actor {
         }
     }
 
-    fn carry_out(&mut self, mut effects: Effects, now: Instant) {
+    fn execute_effects(&mut self, mut effects: Effects, now: Instant) {
         // First, because this turn's messages may go to a new peer.
         if let Some(peers) = effects.peers.take() {
             let ids: Vec<_> = peers.iter().map(|peer| peer.id).collect();
-            self.outlets.set(peers);
+            self.peer_queues.set(peers);
             for peer in ids {
-                self.outlets.remember(peer, self.node.watermark_of(peer));
+                self.peer_queues.set_watermark(peer, self.node.watermark_of(peer));
             }
         }
         let leads = self.node.raft().is_leader();
@@ -510,22 +510,22 @@ impl Actor {
             self.log.release().want_credit(bytes);
         }
         for (to, message) in take(&mut effects.messages) {
-            self.outlets.push(to, message);
+            self.peer_queues.push(to, message);
         }
         for PeerResponse { reply_to, result } in take(&mut effects.peer_responses) {
             self.respond_to_peer(reply_to, result);
         }
         // Before the responses: whoever has an answer finds its change here.
         self.feed.publish(
-            self.node.present(),
-            self.node.store().guard(),
+            self.node.current_header(),
+            self.node.store().enabled_access(),
             effects.replaced.take(),
             take(&mut effects.changes),
         );
         for (token, result) in take(&mut effects.client_responses) {
             let request = self.requests.remove(token.0).expect("the node answers each token once");
             let is_write = matches!(&result, Ok(ClientResponse { body: ResponseBody::Applied(_), .. }));
-            let batch = if is_write { self.timeline.of(request.turn).cloned() } else { None };
+            let batch = if is_write { self.timeline.batch_for_turn(request.turn).cloned() } else { None };
             self.slow.finish(&request.timing, batch.as_ref(), &self.node, now);
             // Its request is executed even if the caller is gone.
             request.respond.send_with(result, now, batch);
@@ -533,7 +533,7 @@ impl Actor {
         for (token, result) in take(&mut effects.forward_responses) {
             let request = self.forwards.remove(token.0).expect("the node answers each token once");
             let is_write = matches!(result, Ok(ForwardResponse::Applied { .. }));
-            let batch = self.timeline.of(request.turn).filter(|_| is_write);
+            let batch = self.timeline.batch_for_turn(request.turn).filter(|_| is_write);
             self.slow.finish(&request.timing, batch, &self.node, now);
             request.respond.send(result, batch);
         }
@@ -543,20 +543,20 @@ impl Actor {
                 forward.traceparent = client.trace.as_ref().map(Trace::traceparent);
                 forward.tenant = client.permit.tenant().get();
             }
-            if self.outlets.push_forward(forward).is_err() {
+            if self.peer_queues.push_forward(forward).is_err() {
                 self.own_events.push(Event::ForwardDone { id, result: Err(ForwardFailure::NotTaken) });
             }
         }
         for transfer in take(&mut effects.transfers) {
-            if let Err(Transfer { to, term, .. }) = self.outlets.send_file(transfer) {
+            if let Err(Transfer { to, term, .. }) = self.peer_queues.send_file(transfer) {
                 self.own_events.push(Event::TransferFailed { to, term });
             }
         }
-        self.start_chores(effects, now);
+        self.start_background_jobs(effects, now);
     }
 
     /// Hands what waits for the disk, or takes long, to other threads.
-    fn start_chores(&mut self, effects: Effects, now: Instant) {
+    fn start_background_jobs(&mut self, effects: Effects, now: Instant) {
         if let Some(load) = effects.load {
             self.load(load);
         }
@@ -567,7 +567,7 @@ impl Actor {
             self.log.release().compact(through);
         }
         if let Some(order) = effects.snapshot {
-            let (done, metrics) = (self.chores_done.clone(), Arc::clone(&self.metrics));
+            let (done, metrics) = (self.job_done.clone(), Arc::clone(&self.metrics));
             let written = self.files.write(order);
             spawn(async move {
                 let result = written.await;
@@ -577,21 +577,21 @@ impl Actor {
             });
         }
         if let Some(entry) = effects.long_entry {
-            self.chore(move || Some(Event::Applied(entry.apply())));
+            self.spawn_job(move || Some(Event::Applied(entry.apply())));
         }
-        if let Some(id) = effects.load_database {
+        if let Some(id) = effects.load_snapshot {
             let files = self.files.clone();
-            self.chore(move || Some(Event::DatabaseLoaded { id, store: files.load(id).map(Box::new) }));
+            self.spawn_job(move || Some(Event::SnapshotLoaded { id, store: files.load(id).map(Box::new) }));
         }
-        if let Some(indexes) = effects.kept_files {
+        if let Some(indexes) = effects.retained_snapshots {
             let files = self.files.clone();
-            self.chore(move || {
+            self.spawn_job(move || {
                 files.keep(&indexes);
                 None
             });
         }
         if let Some(store) = effects.discarded {
-            self.chore(move || {
+            self.spawn_job(move || {
                 drop(store);
                 None
             });
@@ -601,15 +601,15 @@ impl Actor {
     /// Measures the free space of the disk on another thread, because a failing disk may not answer.
     fn measure_space(&self) {
         let files = self.files.clone();
-        self.chore(move || {
+        self.spawn_job(move || {
             let free_bytes = files.free_bytes()?;
             Some(Event::Space { unfinished_bytes: files.unfinished_bytes(), free_bytes })
         });
     }
 
     /// Runs `work` on a thread that may block, and passes the resulting event to the node.
-    fn chore(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
-        let done = self.chores_done.clone();
+    fn spawn_job(&self, work: impl FnOnce() -> Option<Event> + Send + 'static) {
+        let done = self.job_done.clone();
         spawn(async move {
             if let Some(event) = blocking(work).await {
                 // The actor may be gone.
@@ -634,7 +634,7 @@ impl Actor {
     /// Reads entries back on a thread that may block.
     fn load(&self, load: Load) {
         let reader = self.reader.clone();
-        let done = self.chores_done.clone();
+        let done = self.job_done.clone();
         let reading = tokio::spawn(blocking(move || {
             reader.read(load.first, load.last, load.max_bytes).map_err(|error| error.to_string())
         }));
@@ -668,7 +668,7 @@ impl Actor {
                 // Dropping it ends the caller's wait with an error.
                 ClientMessage::Status(_) => {}
                 // The next start finds the damage.
-                ClientMessage::FileDamaged(_) => {}
+                ClientMessage::SnapshotCorrupt(_) => {}
             }
         }
         ActorEnd::Halted(halt)

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use lograft_node::{MemberStatus, Status};
 use lograft_os::process;
-use prometheus::core::Metric as _;
+use prometheus::core::{Collector, Desc, Metric as _};
+use prometheus::proto::MetricFamily;
 
 use crate::rate_limited_log::RateLimitedLog;
 use crate::traces::Traces;
@@ -65,7 +66,7 @@ impl Stage {
 /// What one number of the status is called.
 type StatusMetric = (&'static str, &'static str, fn(&Status) -> u64);
 
-const KNOWN: [StatusMetric; 14] = [
+const STATUS_METRICS: [StatusMetric; 14] = [
     ("lograft_has_leader", "Whether the node knows a leader.", |status| status.leader.is_some().into()),
     ("lograft_is_leader", "Whether the node leads.", |status| {
         (status.leader == Some(status.header.node)).into()
@@ -81,8 +82,8 @@ const KNOWN: [StatusMetric; 14] = [
     ("lograft_keys", "The number of keys.", |status| status.keys),
     ("lograft_leases", "The number of leases.", |status| status.leases),
     ("lograft_log_size_bytes", "The size of the log's files.", |status| status.log_size_bytes),
-    ("lograft_database_size_bytes", "The size of the newest database file.", |status| {
-        status.database_size_bytes
+    ("lograft_snapshot_size_bytes", "The size of the newest database file.", |status| {
+        status.snapshot_size_bytes
     }),
     ("lograft_pending_requests", "Requests that wait for a response.", |status| status.pending_requests),
     ("lograft_disk_full", "Whether writes are refused for lack of space.", |status| status.disk_full.into()),
@@ -101,17 +102,19 @@ pub struct Metrics {
     round_trips: HistogramVec,
     pub(crate) leader_changes: IntCounter,
     pub(crate) snapshot_seconds: Histogram,
-    known: Vec<IntGauge>,
+    status_gauges: Vec<IntGauge>,
     refused_messages: IntCounter,
     lag: IntGaugeVec,
-    losses: IntGaugeVec,
-    processor_seconds: Counter,
+    data_loss: IntCounterVec,
+    cpu_seconds: Counter,
     /// Requests that take longer are logged.
     slow_request: Duration,
     /// Writes have a rate limit of their own, so that slow probes and reads do not hide them.
     slow_writes: RateLimitedLog,
     slow_others: RateLimitedLog,
     traces: Option<Traces>,
+    /// Serializes scrapes, which bring counters up to date from the status.
+    scrape: Mutex<()>,
 }
 
 /// What is measured of one method.
@@ -121,6 +124,24 @@ struct Method {
     seconds: Histogram,
 }
 
+/// A counter whose value is read at each scrape, like that of a [`PullingGauge`].
+struct PullingCounter {
+    desc: Desc,
+    value: Box<dyn Fn() -> f64 + Send + Sync>,
+}
+
+impl Collector for PullingCounter {
+    fn desc(&self) -> Vec<&Desc> {
+        vec![&self.desc]
+    }
+
+    fn collect(&self) -> Vec<MetricFamily> {
+        let counter = Counter::new(&self.desc.fq_name, &self.desc.help).expect("its name is valid");
+        counter.inc_by((self.value)());
+        counter.collect()
+    }
+}
+
 impl Default for Metrics {
     /// No request takes long.
     fn default() -> Self {
@@ -128,10 +149,7 @@ impl Default for Metrics {
     }
 }
 
-fn registered<M: prometheus::core::Collector + Clone + 'static>(
-    registry: &Registry,
-    made: prometheus::Result<M>,
-) -> M {
+fn registered<M: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<M>) -> M {
     let metric = made.expect("its name and its labels are valid");
     registry.register(Box::new(metric.clone())).expect("each name is used once");
     metric
@@ -144,7 +162,7 @@ fn histogram(name: &str, help: &str) -> HistogramOpts {
 }
 
 impl Metrics {
-    /// Requests that take longer than `slow_request` are logged. `methods`: the labels for [`Self::served`], whose series
+    /// Requests that take longer than `slow_request` are logged. `methods`: the labels for [`Self::record_request`], whose series
     /// exist from the start.
     pub fn new(slow_request: Duration, methods: impl IntoIterator<Item = &'static str>) -> Self {
         let registry = Registry::new();
@@ -152,8 +170,11 @@ impl Metrics {
             |name, help, label| registered(&registry, HistogramVec::new(histogram(name, help), &[label]));
         let counter = |name, help| registered(&registry, IntCounter::new(name, help));
         let gauge = |(name, help, _): StatusMetric| registered(&registry, IntGauge::new(name, help));
-        let of_members =
-            |name, help| registered(&registry, IntGaugeVec::new(Opts::new(name, help), &["member"]));
+        let lag = Opts::new("lograft_member_lag_entries", "On the leader: the entries that a member lacks.");
+        let data_loss = Opts::new(
+            "lograft_member_data_loss_total",
+            "On the leader: how often a member had lost durable entries.",
+        );
         let stages = histograms(
             "lograft_stage_seconds",
             "How long the stages of client requests take on the leader.",
@@ -165,7 +186,7 @@ impl Metrics {
             "method",
         );
         let snapshots = histogram("lograft_snapshot_seconds", "How long database files take to write.");
-        let processor = Counter::new("process_cpu_seconds_total", "The processor time of the process.");
+        let cpu = Counter::new("process_cpu_seconds_total", "The processor time of the process.");
         let requests =
             Opts::new("lograft_requests_total", "Requests by method, and by the code of the response.");
         let requests = registered(&registry, IntCounterVec::new(requests, &["method", "code"]));
@@ -185,17 +206,14 @@ impl Metrics {
                 "How often the node has heard of a new leader.",
             ),
             snapshot_seconds: registered(&registry, Histogram::with_opts(snapshots)),
-            known: KNOWN.map(gauge).into(),
+            status_gauges: STATUS_METRICS.map(gauge).into(),
             refused_messages: counter(
                 "lograft_refused_messages_total",
                 "Messages from peers that were refused.",
             ),
-            lag: of_members("lograft_member_lag_entries", "On the leader: the entries that a member lacks."),
-            losses: of_members(
-                "lograft_member_losses",
-                "On the leader: how often a member had lost durable entries.",
-            ),
-            processor_seconds: registered(&registry, processor),
+            lag: registered(&registry, IntGaugeVec::new(lag, &["member"])),
+            data_loss: registered(&registry, IntCounterVec::new(data_loss, &["member"])),
+            cpu_seconds: registered(&registry, cpu),
             requests,
             request_seconds: seconds,
             registry,
@@ -203,6 +221,7 @@ impl Metrics {
             slow_writes: RateLimitedLog::default(),
             slow_others: RateLimitedLog::default(),
             traces: None,
+            scrape: Mutex::default(),
         }
     }
 
@@ -221,29 +240,40 @@ impl Metrics {
     pub(crate) fn if_slow(&self, time: Duration, is_write: bool, log: impl FnOnce(u64)) {
         if time >= self.slow_request {
             let limit = if is_write { &self.slow_writes } else { &self.slow_others };
-            limit.tell(log);
+            limit.record(log);
         }
     }
 
-    /// Adds a number that is read whenever somebody asks. Each name is used once.
-    pub fn read(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
+    /// Registers a counter that is read at each scrape. `name` must be unique and end in `_total`, and `value` must never
+    /// decrease.
+    pub fn register_counter(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
+        debug_assert!(name.ends_with("_total"), "the counter {name} must end in _total");
+        let desc = Desc::new(name.to_owned(), help.to_owned(), Vec::new(), [].into());
+        let counter = PullingCounter { desc: desc.expect("its name is valid"), value: Box::new(value) };
+        self.registry.register(Box::new(counter)).expect("each name is used once");
+    }
+
+    /// Registers a gauge that is read at each scrape. `name` must be unique and must not end in `_total`.
+    pub fn register_gauge(&self, name: &str, help: &str, value: impl Fn() -> f64 + Send + Sync + 'static) {
+        debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
         let gauge = PullingGauge::new(name, help, Box::new(value)).expect("its name is valid");
         self.registry.register(Box::new(gauge)).expect("each name is used once");
     }
 
     /// Adds a table of numbers that do not change by themselves: one for each of the labels' values.
-    pub fn table(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+    pub fn gauge_vec(&self, name: &str, help: &str, labels: &[&str]) -> GaugeVec {
+        debug_assert!(!name.ends_with("_total"), "the gauge {name} must not end in _total");
         registered(&self.registry, GaugeVec::new(Opts::new(name, help), labels))
     }
 
     /// Records how long a stage took.
-    pub fn took(&self, stage: Stage, time: Duration) {
+    pub fn observe_stage(&self, stage: Stage, time: Duration) {
         self.stages[stage as usize].observe(time.as_secs_f64());
     }
 
     /// A request for a method was served, or refused with this code. A method that [`Self::new`] was not given is slower to
     /// record.
-    pub fn served(&self, name: &'static str, code: &str, time: Duration) {
+    pub fn record_request(&self, name: &'static str, code: &str, time: Duration) {
         let Some(method) = self.methods.get(name) else {
             self.request_seconds.with_label_values(&[name]).observe(time.as_secs_f64());
             return self.requests.with_label_values(&[name, code]).inc();
@@ -267,12 +297,12 @@ impl Metrics {
         let was = self.recent()[0][stage as usize].clone();
         let now = self.counts(stage);
         let since = |at: usize| now[at] - was.get(at).copied().unwrap_or_default();
-        let most = since(now.len() - 1);
-        if most == 0 {
+        let total = since(now.len() - 1);
+        if total == 0 {
             return Duration::ZERO;
         }
         let bucket =
-            (0..now.len()).find(|bucket| since(*bucket) * 100 >= most * 99).expect("the last has all");
+            (0..now.len()).find(|bucket| since(*bucket) * 100 >= total * 99).expect("the last has all");
         let (first, factor, _) = BUCKETS;
         Duration::from_secs_f64(first * factor.powi(bucket.try_into().unwrap_or(i32::MAX)))
     }
@@ -307,23 +337,24 @@ impl Metrics {
 
     /// Everything, in the text format of Prometheus.
     pub fn text(&self, status: &Status) -> String {
-        for (gauge, (.., value)) in self.known.iter().zip(&KNOWN) {
+        let _scrape = self.scrape.lock().unwrap_or_else(PoisonError::into_inner);
+        for (gauge, (.., value)) in self.status_gauges.iter().zip(&STATUS_METRICS) {
             gauge.set(value(status).cast_signed());
         }
-        // Two who ask at once may both have read the older number.
+        // A concurrent scrape may have had a newer status.
         self.refused_messages.inc_by(status.refused_messages.saturating_sub(self.refused_messages.get()));
         // Members that are gone have no lag.
         self.lag.reset();
-        self.losses.reset();
+        self.data_loss.reset();
         for MemberStatus { name, match_index, losses, .. } in &status.members {
             if let Some(matched) = match_index {
                 let lag = status.last_index.get().saturating_sub(matched.get());
                 self.lag.with_label_values(&[name]).set(lag.cast_signed());
-                self.losses.with_label_values(&[name]).set(losses.cast_signed());
+                self.data_loss.with_label_values(&[name]).inc_by(*losses);
             }
         }
-        let processor_seconds = process::processor_time().as_secs_f64();
-        self.processor_seconds.inc_by((processor_seconds - self.processor_seconds.get()).max(0.0));
+        let cpu_seconds = process::cpu_time().as_secs_f64();
+        self.cpu_seconds.inc_by((cpu_seconds - self.cpu_seconds.get()).max(0.0));
         TextEncoder::new().encode_to_string(&self.registry.gather()).expect("it is text")
     }
 }
@@ -332,25 +363,42 @@ impl Metrics {
 mod tests {
     use super::*;
 
+    /// `promtool check metrics` requires this. Metrics of other crates are checked when they are registered.
     #[test]
-    fn the_p99_is_the_bound_that_hardly_anything_exceeds() {
+    fn counters_and_only_counters_end_in_total() {
+        let metrics = Metrics::new(Duration::MAX, ["Kv/Get"]);
+        metrics.register_counter("test_events_total", "A counter.", || 7.0);
+        metrics.register_gauge("test_level", "A gauge.", || 3.0);
+        // A metric with labels is exported only once it has a series.
+        metrics.round_trips("n2").observe(0.001);
+        metrics.lag.with_label_values(&["n2"]).set(1);
+        metrics.data_loss.with_label_values(&["n2"]).inc();
+        let text = TextEncoder::new().encode_to_string(&metrics.registry.gather()).unwrap();
+        assert!(text.contains("# TYPE test_events_total counter\ntest_events_total 7\n"), "{text}");
+        for (name, kind) in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')) {
+            assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");
+        }
+    }
+
+    #[test]
+    fn the_p99_ignores_the_slowest_percent() {
         let metrics = Metrics::default();
         assert_eq!(metrics.p99(Stage::Flush), Duration::ZERO);
         for _ in 0..99 {
-            metrics.took(Stage::Flush, Duration::from_micros(90));
+            metrics.observe_stage(Stage::Flush, Duration::from_micros(90));
         }
-        metrics.took(Stage::Flush, Duration::from_secs(1));
+        metrics.observe_stage(Stage::Flush, Duration::from_secs(1));
         assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
         assert_eq!(metrics.p99(Stage::Apply), Duration::ZERO);
     }
 
     #[test]
-    fn the_p99_forgets_what_was_long_ago() {
+    fn the_p99_ignores_old_samples() {
         let metrics = Metrics::default();
-        metrics.took(Stage::Flush, Duration::from_secs(1));
+        metrics.observe_stage(Stage::Flush, Duration::from_secs(1));
         metrics.age();
         assert!(metrics.p99(Stage::Flush) > Duration::from_secs(1));
-        metrics.took(Stage::Flush, Duration::from_micros(90));
+        metrics.observe_stage(Stage::Flush, Duration::from_micros(90));
         metrics.age();
         assert_eq!(metrics.p99(Stage::Flush), Duration::from_micros(100));
         metrics.age();

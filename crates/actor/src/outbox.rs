@@ -47,7 +47,7 @@ struct Weight {
 #[derive(Debug, Default)]
 struct Queue {
     linked: bool,
-    heard: DiskWatermark,
+    watermark: DiskWatermark,
     heartbeat: Option<AppendEntries>,
     /// As the peer has said last on this link.
     has_no_clients: bool,
@@ -66,7 +66,7 @@ struct Queue {
 
 /// A message that must not wait for entries.
 #[derive(Debug)]
-pub enum Parcel {
+pub enum OutboundMessage {
     /// A heartbeat.
     Heartbeat(AppendEntries),
     /// A vote request, or a pre-vote request.
@@ -101,7 +101,7 @@ impl Outbox {
     /// as lost, so they are dropped.
     pub fn push(&self, message: PeerMessage) {
         let mut queue = self.lock();
-        let door = match message {
+        let notify = match message {
             PeerMessage::Vote(vote) => {
                 queue.vote = Some(vote);
                 &self.urgent
@@ -126,7 +126,7 @@ impl Outbox {
                 &self.urgent
             }
             PeerMessage::Append { request, payloads } => {
-                let weight = Weight::of_append(&request);
+                let weight = Weight::for_append(&request);
                 if !queue.appends_weight.fits(weight, self.append_bounds) {
                     queue.appends.clear();
                     queue.appends_weight = Weight::default();
@@ -137,7 +137,7 @@ impl Outbox {
                 &self.bulk
             }
         };
-        door.notify_one();
+        notify.notify_one();
     }
 
     /// A tick has passed.
@@ -169,7 +169,7 @@ impl Outbox {
     /// Hands it back if there is no link or no capacity: it was not taken.
     pub fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
         let mut queue = self.lock();
-        let weight = Weight::of_forward(&forward);
+        let weight = Weight::for_forward(&forward);
         if !queue.linked || !queue.forwards_weight.fits(weight, self.forward_bounds) {
             return Err(forward);
         }
@@ -199,22 +199,22 @@ impl Outbox {
     pub fn link_down(&self) -> Vec<Forward> {
         let mut queue = self.lock();
         let forwards = queue.forwards.drain(..).map(|(_, forward)| forward).collect();
-        *queue = Queue { heard: queue.heard, ..Queue::default() };
+        *queue = Queue { watermark: queue.watermark, ..Queue::default() };
         forwards
     }
 
     /// Keeps what is known of the peer's disk, for the next handshake.
-    pub fn remember(&self, heard: DiskWatermark) {
-        self.lock().heard = heard;
+    pub fn set_watermark(&self, watermark: DiskWatermark) {
+        self.lock().watermark = watermark;
     }
 
     /// What was known of the peer's disk when the last link to it broke, or its directory became known.
-    pub fn heard(&self) -> DiskWatermark {
-        self.lock().heard
+    pub fn watermark(&self) -> DiskWatermark {
+        self.lock().watermark
     }
 
     /// Waits for the next urgent message. Cancel safe; one caller at a time.
-    pub async fn next_urgent(&self) -> Parcel {
+    pub async fn next_urgent(&self) -> OutboundMessage {
         self.next(&self.urgent, Queue::pop_urgent).await
     }
 
@@ -232,13 +232,13 @@ impl Outbox {
         self.next(&self.forwards, Queue::pop_forward).await
     }
 
-    async fn next<T>(&self, door: &Notify, pop: impl Fn(&mut Queue) -> Option<T>) -> T {
+    async fn next<T>(&self, notify: &Notify, pop: impl Fn(&mut Queue) -> Option<T>) -> T {
         loop {
             if let Some(next) = pop(&mut self.lock()) {
                 return next;
             }
             // A permit is stored if something was added since the check.
-            door.notified().await;
+            notify.notified().await;
         }
     }
 
@@ -256,25 +256,25 @@ impl Queue {
         (self.heartbeat, self.held_notice) = (Some(heartbeat), None);
     }
 
-    fn pop_urgent(&mut self) -> Option<Parcel> {
+    fn pop_urgent(&mut self) -> Option<OutboundMessage> {
         if let Some(vote) = self.vote.take() {
-            return Some(Parcel::Vote(vote));
+            return Some(OutboundMessage::Vote(vote));
         }
         if let Some(request) = self.timeout_now.take() {
-            return Some(Parcel::TimeoutNow(request));
+            return Some(OutboundMessage::TimeoutNow(request));
         }
-        self.heartbeat.take().map(Parcel::Heartbeat)
+        self.heartbeat.take().map(OutboundMessage::Heartbeat)
     }
 
     fn pop_append(&mut self) -> Option<(AppendEntries, Payloads)> {
         let append = self.appends.pop_front()?;
-        self.appends_weight.remove(Weight::of_append(&append.0));
+        self.appends_weight.remove(Weight::for_append(&append.0));
         Some(append)
     }
 
     fn pop_forward(&mut self) -> Option<Result<Forward, ForwardId>> {
         let (came, mut forward) = self.forwards.pop_front()?;
-        self.forwards_weight.remove(Weight::of_forward(&forward));
+        self.forwards_weight.remove(Weight::for_forward(&forward));
         match Duration::from_millis(forward.timeout_ms).checked_sub(came.elapsed()) {
             Some(left) => {
                 // At least 1: on the wire 0 means nothing, and the response would be "too late" in any case.
@@ -287,11 +287,11 @@ impl Queue {
 }
 
 impl Weight {
-    fn of_append(request: &AppendEntries) -> Self {
+    fn for_append(request: &AppendEntries) -> Self {
         Self { count: 1, bytes: request.entries.iter().map(|entry| entry.size_bytes as usize).sum() }
     }
 
-    fn of_forward(forward: &Forward) -> Self {
+    fn for_forward(forward: &Forward) -> Self {
         Self { count: 1, bytes: forward.request.size_bytes() }
     }
 

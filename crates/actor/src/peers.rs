@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use lograft_node::limits::{KIB, MIB};
 use lograft_node::{
-    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, Introduction, PeerRequest,
+    DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, ForwardResponse, HandshakeInfo, PeerRequest,
     PeerResult, Refusal,
 };
 use lograft_raft::ReplyTo;
@@ -42,10 +42,10 @@ pub enum PeerEvent {
     /// A single call: a request for a vote, or a database file that has arrived.
     Call { envelope: Envelope, reply_to: ReplyTo, request: PeerRequest, waiting: PendingCall },
     /// A node introduces itself. Unless this node refuses it, a handshake event follows.
-    Meeting {
+    Handshake {
         from: NodeId,
-        introduction: Introduction,
-        heard: DiskWatermark,
+        handshake_info: HandshakeInfo,
+        watermark: DiskWatermark,
         respond: oneshot::Sender<Result<DiskWatermark, Refusal>>,
     },
     /// Somebody whose certificate is no member's may have been one.
@@ -70,7 +70,7 @@ pub struct PeerStream {
 pub struct PendingCall {
     /// Takes the response.
     pub respond: oneshot::Sender<PeerResult>,
-    _place: OwnedSemaphorePermit,
+    _slot: OwnedSemaphorePermit,
 }
 
 /// The peers that the node knows; `None` before its first turn.
@@ -98,9 +98,9 @@ pub struct ActorGone;
 
 /// A place in the lane of a [`PeerHandle`].
 #[derive(Debug)]
-pub struct ReservedPlace<'a>(mpsc::Permit<'a, PeerEvent>);
+pub struct ReservedSlot<'a>(mpsc::Permit<'a, PeerEvent>);
 
-impl ReservedPlace<'_> {
+impl ReservedSlot<'_> {
     /// Reports the result of a forwarded request.
     pub fn forward_done(self, id: ForwardId, result: Result<ForwardResponse, ForwardFailure>) {
         self.0.send(PeerEvent::Event(Event::ForwardDone { id, result }));
@@ -142,7 +142,7 @@ impl PeerHandle {
 
     /// From now on, the node knows these.
     #[cfg(any(test, feature = "testing"))]
-    pub fn knows(&self, members: Vec<Member>) {
+    pub fn set_members(&self, members: Vec<Member>) {
         self.known.send_replace(Some(members.into()));
     }
 
@@ -179,7 +179,11 @@ impl PeerHandle {
     }
 
     /// Reports a new stream of pulses.
-    pub async fn pulses_opened(&self, from: NodeId, activity: Activity) -> Result<ReplyTo, ActorGone> {
+    pub async fn liveness_stream_opened(
+        &self,
+        from: NodeId,
+        activity: Activity,
+    ) -> Result<ReplyTo, ActorGone> {
         self.open(PeerStream { responses: None, from: Some(from), activity }).await
     }
 
@@ -219,9 +223,9 @@ impl PeerHandle {
     /// # Errors
     /// [`ActorGone`]
     pub async fn call(&self, envelope: Envelope, request: PeerRequest) -> Result<PeerResult, ActorGone> {
-        let place = Arc::clone(&self.calls).acquire_owned().await.map_err(|_| ActorGone)?;
+        let slot = Arc::clone(&self.calls).acquire_owned().await.map_err(|_| ActorGone)?;
         let (respond, response) = oneshot::channel();
-        let waiting = PendingCall { respond, _place: place };
+        let waiting = PendingCall { respond, _slot: slot };
         let reply_to = self.next_reply_to();
         self.send(PeerEvent::Call { envelope, reply_to, request, waiting }).await?;
         response.await.map_err(|_| ActorGone)
@@ -235,11 +239,11 @@ impl PeerHandle {
     pub async fn handshake(
         &self,
         from: NodeId,
-        introduction: Introduction,
-        heard: DiskWatermark,
+        handshake_info: HandshakeInfo,
+        watermark: DiskWatermark,
     ) -> Result<(), ActorGone> {
-        let process = introduction.process();
-        self.report(Event::Handshake { from, introduction, watermark: heard }).await?;
+        let process = handshake_info.process();
+        self.report(Event::Handshake { from, handshake_info, watermark }).await?;
         self.report(Event::Linked { to: from, process }).await
     }
 
@@ -248,14 +252,14 @@ impl PeerHandle {
     ///
     /// # Errors
     /// [`ActorGone`]
-    pub async fn meet(
+    pub async fn accept_handshake(
         &self,
         from: NodeId,
-        introduction: Introduction,
-        heard: DiskWatermark,
+        handshake_info: HandshakeInfo,
+        watermark: DiskWatermark,
     ) -> Result<Result<DiskWatermark, Refusal>, ActorGone> {
         let (respond, response) = oneshot::channel();
-        self.send(PeerEvent::Meeting { from, introduction, heard, respond }).await?;
+        self.send(PeerEvent::Handshake { from, handshake_info, watermark, respond }).await?;
         response.await.map_err(|_| ActorGone)
     }
 
@@ -263,7 +267,7 @@ impl PeerHandle {
     ///
     /// # Errors
     /// [`ActorGone`]
-    pub async fn removal_of(
+    pub async fn check_removed(
         &self,
         node: NodeId,
         added_index: Option<LogIndex>,
@@ -293,8 +297,8 @@ impl PeerHandle {
     ///
     /// # Errors
     /// [`ActorGone`]
-    pub async fn reserve(&self) -> Result<ReservedPlace<'_>, ActorGone> {
-        self.lane.reserve().await.map(ReservedPlace).map_err(|_| ActorGone)
+    pub async fn reserve(&self) -> Result<ReservedSlot<'_>, ActorGone> {
+        self.lane.reserve().await.map(ReservedSlot).map_err(|_| ActorGone)
     }
 
     fn next_reply_to(&self) -> ReplyTo {

@@ -112,14 +112,14 @@ const fn lease_method(keeps_alive: bool) -> Method {
 
 fn command_name(command: &Command) -> &'static str {
     match command {
-        Command::Once(_, command) | Command::By(_, command) => command_name(command),
+        Command::Idempotent(_, command) | Command::Authenticated(_, command) => command_name(command),
         Command::Set { .. } => "Set",
         Command::Delete { .. } => "Delete",
         Command::Txn(_) => "Txn",
         Command::Grant { .. } => "Grant",
         Command::Revoke { .. } => "Revoke",
         Command::Access(_) => "ChangeAuth",
-        Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) => "Internal",
+        Command::CompactTombstones { .. } | Command::Bump { .. } | Command::Checkpoint(_) => "Internal",
     }
 }
 

@@ -1,6 +1,6 @@
 //! The database files of this node. Slow work on them runs here, on threads that serve nothing else.
 //!
-//! The node decides what to do (`crates/node/src/snapshots.rs`), and `crates/storage/src/database` implements the
+//! The node decides what to do (`crates/node/src/snapshots.rs`), and `crates/storage/src/snapshot` implements the
 //! steps. This module drives them. It paces its writes, so that the log's flushes do not wait for them.
 
 use std::path::Path;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use std::{io, thread};
 
 use lograft_kv::Store;
-use lograft_node::{KEPT_FILES, SnapshotInfo, SnapshotOrder, StartState};
+use lograft_node::{RETAINED_SNAPSHOTS, SnapshotInfo, SnapshotOrder, StartState};
 use lograft_os::{Os as _, threads};
 use lograft_storage::HostOs;
-use lograft_storage::database::{
-    self, DatabaseError, DatabaseFile, DatabaseWriter, Newest, Progress, SnapshotId,
+use lograft_storage::snapshot::{
+    self, Newest, Progress, SnapshotError, SnapshotFile, SnapshotId, SnapshotWriter,
 };
 use lograft_types::{ClusterId, LogIndex, Member};
 use tokio::sync::oneshot;
@@ -45,16 +45,16 @@ impl SnapshotFiles {
     ///
     /// # Errors
     /// If the directory cannot be read, or a newer version of the program wrote a file.
-    pub fn open(&self, members: &[Member]) -> Result<StartState, DatabaseError> {
-        database::remove_leftovers(&HostOs, &self.dir)?;
+    pub fn open(&self, members: &[Member]) -> Result<StartState, SnapshotError> {
+        snapshot::remove_leftovers(&HostOs, &self.dir)?;
         let begun = Instant::now();
-        let newest = database::open_newest(&HostOs, &self.dir, self.cluster, |file| {
+        let newest = snapshot::open_newest(&HostOs, &self.dir, self.cluster, |file| {
             lograft_node::load(file, load_threads())
         })?;
         let Newest { found, refused } = newest;
         for error in refused {
             // A start must not ignore the file of a newer version by taking an older one.
-            if matches!(error, DatabaseError::Newer { .. }) {
+            if matches!(error, SnapshotError::Newer { .. }) {
                 return Err(error);
             }
             warn!(%error, "a database file cannot be used: taking the one before it, and the log from there on");
@@ -65,35 +65,35 @@ impl SnapshotFiles {
         info!(index = header.last.index.get(), keys = header.keys, ms, "loaded the database file");
         let mut files = vec![SnapshotInfo::from(&file)];
         files.extend(self.older_than(header.last.index)?);
-        files.truncate(KEPT_FILES);
+        files.truncate(RETAINED_SNAPSHOTS);
         Ok(StartState { store, membership: header.configuration.clone(), files })
     }
 
     /// The files before this index whose frame is whole, newest first.
-    fn older_than(&self, index: LogIndex) -> Result<Vec<SnapshotInfo>, DatabaseError> {
-        let indexes = database::list(&HostOs, &self.dir)?.into_iter().filter(|older| *older < index);
+    fn older_than(&self, index: LogIndex) -> Result<Vec<SnapshotInfo>, SnapshotError> {
+        let indexes = snapshot::list(&HostOs, &self.dir)?.into_iter().filter(|older| *older < index);
         let opened = indexes.filter_map(|older| self.file(older).ok());
         Ok(opened.map(|file| SnapshotInfo::from(&file)).collect())
     }
 
-    fn file(&self, index: LogIndex) -> Result<DatabaseFile<HostOs>, DatabaseError> {
-        database::open_at(&HostOs, &self.dir, index, self.cluster)
+    fn file(&self, index: LogIndex) -> Result<SnapshotFile<HostOs>, SnapshotError> {
+        snapshot::open_at(&HostOs, &self.dir, index, self.cluster)
     }
 
     /// Opens the file with this id. It can be read even after it was removed.
     ///
     /// # Errors
     /// If it is gone, cannot be read, or is another one.
-    pub fn open_file(&self, id: SnapshotId) -> Result<DatabaseFile<HostOs>, DatabaseError> {
+    pub fn open_file(&self, id: SnapshotId) -> Result<SnapshotFile<HostOs>, SnapshotError> {
         let file = self.file(id.index)?;
-        if file.id() == id { Ok(file) } else { Err(file.damaged("it is another file than the one wanted")) }
+        if file.id() == id { Ok(file) } else { Err(file.corrupt("it is another file than the one wanted")) }
     }
 
     /// Reads the whole file with this id, which a peer or a client could not use. Returns what is wrong with it, if this
     /// node's disk is to blame. Takes a while.
-    pub fn damage(&self, id: SnapshotId) -> Option<DatabaseError> {
+    pub fn find_corruption(&self, id: SnapshotId) -> Option<SnapshotError> {
         let verified = self.open_file(id).and_then(|file| lograft_node::verify(&file, 1));
-        verified.err().filter(DatabaseError::is_lasting)
+        verified.err().filter(SnapshotError::is_permanent)
     }
 
     /// Writes a file on a thread of its own, which begins at once.
@@ -123,7 +123,7 @@ impl SnapshotFiles {
     /// the thread that writes files, after the node decided which to keep. A later call removes what cannot be removed
     /// now.
     pub fn keep(&self, indexes: &[LogIndex]) {
-        if let Err(error) = database::prune(&HostOs, &self.dir, indexes) {
+        if let Err(error) = snapshot::prune(&HostOs, &self.dir, indexes) {
             warn!(%error, "cannot remove an old database file");
         }
     }
@@ -135,7 +135,7 @@ impl SnapshotFiles {
 
     /// The bytes of a file that is being written.
     pub(crate) fn unfinished_bytes(&self) -> u64 {
-        database::unfinished_bytes(&HostOs, &self.dir)
+        snapshot::unfinished_bytes(&HostOs, &self.dir)
     }
 
     /// The directory that they are in.
@@ -161,17 +161,17 @@ fn write(
     dir: &Path,
     order: SnapshotOrder,
     is_wanted: impl Fn() -> bool,
-) -> Result<SnapshotInfo, DatabaseError> {
+) -> Result<SnapshotInfo, SnapshotError> {
     let SnapshotOrder { header, lines, bytes_per_second } = order;
-    let writer = lograft_node::database_writer(HostOs, dir, header, lograft_node::database_lines(lines));
+    let writer = lograft_node::snapshot_writer(HostOs, dir, header, lograft_node::snapshot_lines(lines));
     let mut pace = Pace::new(bytes_per_second);
     let file = drive(writer, |writer, bytes| {
         if !is_wanted() {
             let source = io::Error::from(io::ErrorKind::Interrupted);
-            return Err(DatabaseError::Io { action: "write", path: dir.to_owned(), source });
+            return Err(SnapshotError::Io { action: "write", path: dir.to_owned(), source });
         }
-        let share = if writer.is_reading_back() { READ_BACK_SPEEDUP } else { 1 };
-        threads::sleep(pace.pause_after(bytes / share));
+        let speedup = if writer.is_reading_back() { READ_BACK_SPEEDUP } else { 1 };
+        threads::sleep(pace.pause_after(bytes / speedup));
         Ok(())
     })?;
     Ok(SnapshotInfo::from(&file))
@@ -180,9 +180,9 @@ fn write(
 /// Writes a whole file. Calls `stepped` after each step with the number of bytes it took; an error from `stepped` ends
 /// the work.
 pub fn drive(
-    mut writer: DatabaseWriter<HostOs>,
-    mut stepped: impl FnMut(&DatabaseWriter<HostOs>, u64) -> Result<(), DatabaseError>,
-) -> Result<DatabaseFile<HostOs>, DatabaseError> {
+    mut writer: SnapshotWriter<HostOs>,
+    mut stepped: impl FnMut(&SnapshotWriter<HostOs>, u64) -> Result<(), SnapshotError>,
+) -> Result<SnapshotFile<HostOs>, SnapshotError> {
     let error = loop {
         let step = writer.step().and_then(|progress| match progress {
             Progress::More { bytes } => stepped(&writer, bytes).map(|()| None),
@@ -227,35 +227,35 @@ impl Pace {
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn frames_in(dir: &Path, cluster: ClusterId) -> Result<Vec<SnapshotInfo>, DatabaseError> {
+pub fn frames_in(dir: &Path, cluster: ClusterId) -> Result<Vec<SnapshotInfo>, SnapshotError> {
     SnapshotFiles::new(dir, cluster).older_than(LogIndex::new(u64::MAX))
 }
 
 #[cfg(test)]
 mod tests {
-    use lograft_storage::database::Lines;
+    use lograft_storage::snapshot::Lines;
 
     use super::*;
-    use crate::testing::{CLUSTER, database_file};
+    use crate::testing::{CLUSTER, snapshot_file};
 
     /// Replaces a file by one with another line at its end.
-    fn add_line(dir: &Path, file: &DatabaseFile<HostOs>, line: &'static [u8]) {
+    fn add_line(dir: &Path, file: &SnapshotFile<HostOs>, line: &'static [u8]) {
         let mut rest = vec![line.to_vec(), file.read_block(0).unwrap().lines];
         let lines: Lines = Box::new(move |out| {
             out.extend(rest.pop().into_iter().flatten());
             Ok(())
         });
-        let believe = Box::new(|_: &DatabaseFile<HostOs>, _| Ok(()));
-        let writer = DatabaseWriter::new(HostOs, dir, file.header().clone(), lines, believe);
+        let believe = Box::new(|_: &SnapshotFile<HostOs>, _| Ok(()));
+        let writer = SnapshotWriter::new(HostOs, dir, file.header().clone(), lines, believe);
         drive(writer, |_, _| Ok(())).unwrap();
     }
 
     #[test]
-    fn a_start_takes_the_older_file_if_the_newest_is_damaged_but_not_if_a_newer_version_wrote_it() {
+    fn startup_skips_a_corrupt_snapshot_but_not_one_from_a_newer_version() {
         let dir = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(dir.path(), CLUSTER);
-        let older = database_file(dir.path(), 3, 1);
-        let newest = database_file(dir.path(), 5, 1);
+        let older = snapshot_file(dir.path(), 3, 1);
+        let newest = snapshot_file(dir.path(), 5, 1);
         assert_eq!(files.open(&[]).unwrap().last(), newest.header().last);
 
         add_line(dir.path(), &newest, b"{\"forgotten\":1}\n");
@@ -263,7 +263,7 @@ mod tests {
 
         add_line(dir.path(), &newest, b"{\"quota\":7}\n");
         let error = files.open(&[]).unwrap_err();
-        assert!(matches!(error, DatabaseError::Newer { .. }), "{error}");
+        assert!(matches!(error, SnapshotError::Newer { .. }), "{error}");
         assert!(error.to_string().contains("use a newer lograft"), "{error}");
     }
 }

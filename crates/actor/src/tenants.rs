@@ -31,7 +31,7 @@ impl Tenant {
     }
 
     /// Whoever has this address. A machine may choose any address of its IPv6 network.
-    pub fn at(address: IpAddr) -> Self {
+    pub fn from_address(address: IpAddr) -> Self {
         Self(match network(address) {
             IpAddr::V4(address) => XxHash3_64::oneshot(&address.octets()),
             IpAddr::V6(address) => XxHash3_64::oneshot(&address.octets()),
@@ -39,7 +39,7 @@ impl Tenant {
     }
 
     /// Whom a node has named that forwards a request; 0: it sends the request for itself.
-    pub fn of(named: u64, node: NodeId) -> Self {
+    pub fn forwarded(named: u64, node: NodeId) -> Self {
         Self(if named == 0 { node.get() } else { named })
     }
 
@@ -90,12 +90,12 @@ struct Waiter {
     /// Rises with each one.
     arrival: u64,
     amount: usize,
-    give: oneshot::Sender<Share>,
+    give: oneshot::Sender<PoolPermit>,
 }
 
 /// A part of a pool, until it is dropped.
 #[derive(Debug)]
-pub struct Share {
+pub struct PoolPermit {
     pool: Arc<Pool>,
     tenant: Tenant,
     amount: usize,
@@ -118,17 +118,17 @@ impl Pool {
     }
 
     /// Takes a share; `None`: the tenant has enough, or nothing is left.
-    pub fn take(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<Share> {
+    pub fn take(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         self.take_leaving(tenant, amount, 0)
     }
 
     /// The same, if the tenant could have so much more after that.
-    pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<Share> {
+    pub fn take_leaving(self: &Arc<Self>, tenant: Tenant, amount: usize, more: usize) -> Option<PoolPermit> {
         let mut taken = self.taken();
         let is_taken =
-            taken.has_room(self.size, tenant, amount + more) && taken.take(self.size, tenant, amount);
+            taken.has_capacity(self.size, tenant, amount + more) && taken.take(self.size, tenant, amount);
         drop(taken);
-        is_taken.then(|| Share { pool: Arc::clone(self), tenant, amount })
+        is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
     /// How much all tenants hold.
@@ -137,17 +137,17 @@ impl Pool {
     }
 
     /// Takes a share if [`Self::wait`] would not have to wait for it.
-    pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<Share> {
+    pub fn take_in_turn(self: &Arc<Self>, tenant: Tenant, amount: usize) -> Option<PoolPermit> {
         let is_taken = self.taken().take_in_turn(self.size, tenant, amount);
-        is_taken.then(|| Share { pool: Arc::clone(self), tenant, amount })
+        is_taken.then(|| PoolPermit { pool: Arc::clone(self), tenant, amount })
     }
 
     /// Waits for a share; `None`: there was none by `until`.
-    pub async fn wait(self: &Arc<Self>, tenant: Tenant, amount: usize, until: Instant) -> Option<Share> {
+    pub async fn wait(self: &Arc<Self>, tenant: Tenant, amount: usize, until: Instant) -> Option<PoolPermit> {
         let given = {
             let mut taken = self.taken();
             if taken.take_in_turn(self.size, tenant, amount) {
-                return Some(Share { pool: Arc::clone(self), tenant, amount });
+                return Some(PoolPermit { pool: Arc::clone(self), tenant, amount });
             }
             let (give, given) = oneshot::channel();
             taken.arrivals += 1;
@@ -167,18 +167,18 @@ impl Pool {
         let mut taken = self.taken();
         loop {
             let mut tenants: Vec<Tenant> = taken.waiting.keys().copied().collect();
-            tenants.retain(|tenant| taken.first_of(*tenant).is_some());
+            tenants.retain(|tenant| taken.first_waiter(*tenant).is_some());
             tenants.sort_by_key(|tenant| {
-                let arrival = taken.first_of(*tenant).map(|waiter| waiter.arrival);
+                let arrival = taken.first_waiter(*tenant).map(|waiter| waiter.arrival);
                 (!taken.is_new(*tenant), arrival)
             });
             let before = given.len();
             for tenant in tenants {
                 let is_new = taken.is_new(tenant);
-                let amount = taken.first_of(tenant).map_or(0, |waiter| waiter.amount);
+                let amount = taken.first_waiter(tenant).map_or(0, |waiter| waiter.amount);
                 if taken.take(self.size, tenant, amount) {
-                    let waiter = taken.remove_first_of(tenant);
-                    given.push((waiter.give, Share { pool: Arc::clone(self), tenant, amount }));
+                    let waiter = taken.pop_waiter(tenant);
+                    given.push((waiter.give, PoolPermit { pool: Arc::clone(self), tenant, amount }));
                 } else if is_new {
                     break;
                 }
@@ -188,9 +188,9 @@ impl Pool {
             }
         }
         drop(taken);
-        for (give, share) in given {
+        for (give, permit) in given {
             // If nobody waits for it any more, it comes back.
-            drop(give.send(share));
+            drop(give.send(permit));
         }
     }
 
@@ -199,7 +199,7 @@ impl Pool {
     }
 }
 
-impl Share {
+impl PoolPermit {
     /// How much it is.
     pub const fn amount(&self) -> usize {
         self.amount
@@ -226,14 +226,14 @@ impl Share {
 
 impl Occupancy {
     /// Whether a tenant may take this much of a pool of this size.
-    fn has_room(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
+    fn has_capacity(&self, size: usize, tenant: Tenant, amount: usize) -> bool {
         let own = self.by_tenant.get(&tenant).map_or(amount, |own| own + amount);
         is_fair(size, self.total + amount, own)
     }
 
     /// Takes this much, unless the tenant has enough or nothing is left.
     fn take(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
-        let is_there = self.has_room(size, tenant, amount);
+        let is_there = self.has_capacity(size, tenant, amount);
         if is_there {
             self.total += amount;
             *self.by_tenant.entry(tenant).or_default() += amount;
@@ -243,7 +243,9 @@ impl Occupancy {
 
     /// Takes this much, unless that would overtake a waiter of the same tenant, or of one that holds nothing yet.
     fn take_in_turn(&mut self, size: usize, tenant: Tenant, amount: usize) -> bool {
-        !self.waiting.contains_key(&tenant) && !self.has_newcomer() && self.take(size, tenant, amount)
+        !self.waiting.contains_key(&tenant)
+            && !self.has_new_tenant_waiting()
+            && self.take(size, tenant, amount)
     }
 
     /// Whether a tenant has nothing yet.
@@ -252,13 +254,13 @@ impl Occupancy {
     }
 
     /// Whether one waits who has nothing yet.
-    fn has_newcomer(&self) -> bool {
+    fn has_new_tenant_waiting(&self) -> bool {
         let waits = |queue: &VecDeque<Waiter>| queue.iter().any(|waiter| !waiter.give.is_closed());
         self.waiting.iter().any(|(tenant, queue)| self.is_new(*tenant) && waits(queue))
     }
 
     /// The first of a tenant's requests that still waits. Forgets those before it, which have given up.
-    fn first_of(&mut self, tenant: Tenant) -> Option<&Waiter> {
+    fn first_waiter(&mut self, tenant: Tenant) -> Option<&Waiter> {
         let queue = self.waiting.get_mut(&tenant)?;
         while queue.front().is_some_and(|waiter| waiter.give.is_closed()) {
             queue.pop_front();
@@ -269,7 +271,7 @@ impl Occupancy {
         self.waiting.get(&tenant)?.front()
     }
 
-    fn remove_first_of(&mut self, tenant: Tenant) -> Waiter {
+    fn pop_waiter(&mut self, tenant: Tenant) -> Waiter {
         let queue = self.waiting.get_mut(&tenant).expect("it has a first one");
         let first = queue.pop_front().expect("it has a first one");
         if queue.is_empty() {
@@ -288,7 +290,7 @@ impl Drop for HandOut<'_> {
     }
 }
 
-impl Drop for Share {
+impl Drop for PoolPermit {
     fn drop(&mut self) {
         let mut taken = self.pool.taken();
         taken.total -= self.amount;
@@ -314,12 +316,12 @@ mod tests {
 
     use super::*;
 
-    fn fill(pool: &Arc<Pool>, tenant: Tenant) -> Vec<Share> {
+    fn fill(pool: &Arc<Pool>, tenant: Tenant) -> Vec<PoolPermit> {
         std::iter::from_fn(|| pool.take(tenant, 1)).collect()
     }
 
     #[test]
-    fn who_takes_all_that_there_is_leaves_something_for_each_newcomer() {
+    fn a_greedy_tenant_leaves_capacity_for_each_new_tenant() {
         for for_one in 1..100 {
             let pool = Pool::new(for_one);
             let first = fill(&pool, Tenant::user("0"));
@@ -336,7 +338,7 @@ mod tests {
 
     #[test]
     fn the_addresses_of_a_network_are_one_tenant() {
-        let at = |address: &str| Tenant::at(address.parse().unwrap());
+        let at = |address: &str| Tenant::from_address(address.parse().unwrap());
         assert_eq!(at("2001:db8::1"), at("2001:db8::ffff:0:1"));
         assert_ne!(at("2001:db8::1"), at("2001:db8:0:1::1"));
         assert_eq!(at("::ffff:10.0.0.1"), at("10.0.0.1"));
@@ -344,7 +346,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn those_who_wait_are_served_in_order_and_each_tenant_in_its_turn() {
+    async fn waiters_are_served_in_order_and_tenants_take_turns() {
         let (pool, until) = (Pool::new(9), Instant::now() + Duration::from_secs(60));
         let (one, other) = (Tenant::user("one"), Tenant::user("other"));
         let mut held = fill(&pool, one);
@@ -367,30 +369,30 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_newcomer_with_a_large_wish_waits_for_no_end_of_small_ones() {
+    async fn small_requests_do_not_starve_a_large_one_from_a_new_tenant() {
         let (pool, until) = (Pool::new(1000), Instant::now() + Duration::from_secs(60));
         let busy: Vec<_> = (0..3).map(|tenant| Tenant::user(&tenant.to_string())).collect();
         let mut held = VecDeque::new();
-        while let Some(share) = busy.iter().find_map(|tenant| pool.take(*tenant, 5)) {
-            held.push_back(share);
+        while let Some(permit) = busy.iter().find_map(|tenant| pool.take(*tenant, 5)) {
+            held.push_back(permit);
         }
-        let mut newcomer = Box::pin(pool.wait(Tenant::user("new"), 125, until));
-        assert!(newcomer.as_mut().now_or_never().is_none());
+        let mut new_tenant = Box::pin(pool.wait(Tenant::user("new"), 125, until));
+        assert!(new_tenant.as_mut().now_or_never().is_none());
         let mut waiting: VecDeque<_> = VecDeque::new();
         for returned in 0.. {
             assert!(returned < 100, "each of the others goes on as before");
-            let share = held.pop_front().expect("they hold a lot");
-            waiting.push_back(Box::pin(pool.wait(share.tenant(), 5, until)));
+            let permit = held.pop_front().expect("they hold a lot");
+            waiting.push_back(Box::pin(pool.wait(permit.tenant(), 5, until)));
             assert!(waiting.back_mut().unwrap().as_mut().now_or_never().is_none());
-            drop(share);
-            if newcomer.as_mut().now_or_never().is_some() {
+            drop(permit);
+            if new_tenant.as_mut().now_or_never().is_some() {
                 break;
             }
         }
     }
 
     #[tokio::test]
-    async fn tenants_with_one_wish_each_are_served_in_the_order_in_which_they_come() {
+    async fn tenants_with_one_request_each_are_served_in_arrival_order() {
         let (pool, until) = (Pool::new(4), Instant::now() + Duration::from_secs(60));
         let tenants: Vec<_> = (0..12).map(|tenant| Tenant::user(&tenant.to_string())).collect();
         let mut served = vec![0; tenants.len()];
@@ -398,16 +400,16 @@ mod tests {
             (0..tenants.len()).map(|at| (at, Box::pin(pool.wait(tenants[at], 2, until)))).collect();
         for _ in 0..10 * tenants.len() {
             let mut ready = None;
-            for (place, (_, wait)) in waits.iter_mut().enumerate() {
-                if let Some(share) = wait.as_mut().now_or_never() {
-                    ready = Some((place, share));
+            for (index, (_, wait)) in waits.iter_mut().enumerate() {
+                if let Some(permit) = wait.as_mut().now_or_never() {
+                    ready = Some((index, permit));
                     break;
                 }
             }
-            let (place, share) = ready.expect("somebody is served");
-            let (at, _) = waits.remove(place).unwrap();
+            let (index, permit) = ready.expect("somebody is served");
+            let (at, _) = waits.remove(index).unwrap();
             served[at] += 1;
-            drop(share);
+            drop(permit);
             waits.push_back((at, Box::pin(pool.wait(tenants[at], 2, until))));
         }
         assert!(served.iter().all(|times| (8..=12).contains(times)), "{served:?}");

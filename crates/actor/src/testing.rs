@@ -2,13 +2,13 @@
 
 use std::sync::{Arc, Mutex};
 
-use lograft_kv::{Command, Effect, Once, Outcome, Refusal, Store};
+use lograft_kv::{Command, Effect, Outcome, Refusal, RequestId, Store};
 use lograft_node::limits::Limits;
 use lograft_node::{
     ClientRequest, ClientResponse, Header, LeaseTime, RequestError, ResponseBody, RoleName, SnapshotInfo,
     Status,
 };
-use lograft_storage::database::{DatabaseHeader, SnapshotId};
+use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
 use lograft_types::{ClusterId, LogIndex, Member, Membership, NodeId, Revision, Term, level};
 
 use tokio::sync::mpsc;
@@ -17,7 +17,7 @@ use crate::change_feed::ChangeFeed;
 use crate::{ClientMessage, NodeHandle, PendingRequest};
 
 mod file;
-pub use file::{database_file, store, write_database};
+pub use file::{snapshot_file, store, write_snapshot};
 
 /// The ID of the scripted node.
 pub const NODE: NodeId = NodeId::new(0xab);
@@ -43,7 +43,7 @@ struct State {
     leaderless: bool,
     file: Option<SnapshotInfo>,
     next_file: Option<SnapshotInfo>,
-    unwritten: Option<Box<(DatabaseHeader, Store)>>,
+    unwritten: Option<Box<(SnapshotHeader, Store)>>,
 }
 
 impl Script {
@@ -53,7 +53,7 @@ impl Script {
     }
 
     /// From now on writes that may have been sent before are too old to know whether they were applied.
-    pub fn forget_ids(&self) {
+    pub fn expire_request_ids(&self) {
         self.state.lock().unwrap().forgets_ids = true;
     }
 
@@ -108,7 +108,7 @@ impl Script {
 
     /// From now on no database file can be written, and this is what it would hold.
     pub fn cannot_write(&self, store: Store) {
-        self.state.lock().unwrap().unwritten = Some(Box::new((file::header_of(&store), store)));
+        self.state.lock().unwrap().unwritten = Some(Box::new((file::snapshot_header(&store), store)));
     }
 
     /// The requests so far and their timeouts in milliseconds, in order.
@@ -135,7 +135,7 @@ impl Script {
             }
             ClientMessage::Forward(pending) => unreachable!("clients ask, not peers: {pending:?}"),
             ClientMessage::Status(request) => drop(request.respond.send(state.status())),
-            ClientMessage::FileDamaged(report) => state.repair(report.id),
+            ClientMessage::SnapshotCorrupt(report) => state.repair(report.id),
         }
     }
 }
@@ -151,15 +151,19 @@ impl State {
                         ResponseBody::Applied(outcome) => outcome.revision,
                         _ => self.store.revision(),
                     };
-                    ClientResponse { header: header(revision), body, guard: self.store.guard().cloned() }
+                    ClientResponse {
+                        header: header(revision),
+                        body,
+                        auth_state: self.store.enabled_access().cloned(),
+                    }
                 })
             }
         };
         pending.respond.send(result);
     }
 
-    fn repair(&mut self, damaged: SnapshotId) {
-        if self.file.is_some_and(|file| file.id == damaged) {
+    fn repair(&mut self, corrupt: SnapshotId) {
+        if self.file.is_some_and(|file| file.id == corrupt) {
             self.file = self.next_file.take().or(self.file);
         }
     }
@@ -170,15 +174,17 @@ impl State {
 
     fn body(&mut self, request: &ClientRequest) -> Result<ResponseBody, RequestError> {
         Ok(match request {
-            ClientRequest::Write(Command::Once(Once { issued: Some(_), .. }, _)) if self.forgets_ids => {
+            ClientRequest::Write(Command::Idempotent(RequestId { issued: Some(_), .. }, _))
+                if self.forgets_ids =>
+            {
                 let revision = self.store.revision();
-                let effect = Effect::Refused(Refusal::TooOld { forgotten: revision });
+                let effect = Effect::Refused(Refusal::TooOld { expired_through: revision });
                 ResponseBody::Applied(Outcome { revision, effect })
             }
             ClientRequest::Barrier => ResponseBody::Reached,
-            ClientRequest::WasDone(request) => ResponseBody::WasDone(self.store.may_have_done(request)),
+            ClientRequest::WasDone(request) => ResponseBody::WasDone(self.store.may_have_applied(request)),
             ClientRequest::Get { key, .. } => {
-                ResponseBody::Got(self.store.get(key).map(|stored| stored.clone().of(key)))
+                ResponseBody::Got(self.store.get(key).map(|stored| stored.clone().with_key(key)))
             }
             ClientRequest::List { selection, .. } => ResponseBody::Listed(self.store.page(selection)),
             ClientRequest::View { .. } => ResponseBody::Viewed(Box::new(self.store.clone())),
@@ -186,7 +192,7 @@ impl State {
                 let outcome = self.store.apply_command(self.store.applied().next(), command);
                 let changes = self.store.take_changes();
                 if !self.mutes_watches {
-                    self.feed.publish(self.header(), self.store.guard(), None, changes);
+                    self.feed.publish(self.header(), self.store.enabled_access(), None, changes);
                 }
                 ResponseBody::Applied(outcome)
             }
@@ -227,8 +233,8 @@ impl State {
             keys: self.store.len() as u64,
             leases: self.store.lease_count() as u64,
             log_size_bytes: 1 << 20,
-            database_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
-            database_size_bytes: self.file.map_or(0, |file| file.size_bytes),
+            snapshot_index: self.file.map_or(LogIndex::ZERO, |file| file.last.index),
+            snapshot_size_bytes: self.file.map_or(0, |file| file.size_bytes),
             pending_requests: self.held.len() as u64,
             refused_messages: 0,
             disk_full: false,
@@ -271,7 +277,7 @@ pub fn handle(limits: Limits) -> (NodeHandle, mpsc::Receiver<ClientMessage>) {
 pub fn node(limits: Limits) -> (NodeHandle, Script) {
     let (handle, mut mailbox) = handle(limits);
     let mut store = Store::new();
-    store.remember_deletions();
+    store.enable_tombstones();
     let state = State {
         store,
         feed: Arc::clone(handle.feed()),

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use lograft_kv::{Command, KeyRange, Position, Watcher};
 use lograft_node::limits::Limits;
 use lograft_node::{
-    AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, Introduction, PeerRequest,
+    AppendRequest, ClientRequest, Consistency, DiskWatermark, Envelope, Event, HandshakeInfo, PeerRequest,
 };
 use lograft_raft as raft;
 use lograft_raft::RequestVote;
@@ -26,13 +26,13 @@ use crate::tenants::Tenant;
 const IDENTITY: Identity = Identity { cluster: ClusterId::new(77), node: NodeId::new(1) };
 const PEER: NodeId = NodeId::new(2);
 /// After this time a test fails instead of hanging.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Bench {
     actor: Actor,
     handle: NodeHandle,
     peers: PeerHandle,
-    begins: mpsc::UnboundedReceiver<PeerOutlets>,
+    begins: mpsc::UnboundedReceiver<PeerQueueHandle>,
     _data: tempfile::TempDir,
 }
 
@@ -56,8 +56,8 @@ fn bench_with(
     let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
     let config = NodeConfig { limits, tick_ms: 1, ..NodeConfig::new(IDENTITY, 11, "n1") };
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let database = StartState::empty(&(1..=members).map(member).collect::<Vec<_>>());
-    let disk = OpenedDisk { files, database, recovered, log, reader };
+    let start_state = StartState::empty(&(1..=members).map(member).collect::<Vec<_>>());
+    let disk = OpenedDisk { files, start_state, recovered, log, reader };
     let (actor, handle, peers, begins) = Actor::new(config, disk, reports, Arc::default());
     Bench { actor, handle, peers, begins, _data: data }
 }
@@ -97,7 +97,7 @@ async fn settle() {
 }
 
 #[tokio::test]
-async fn a_burst_of_askers_of_a_status_refuses_no_request() {
+async fn a_burst_of_status_calls_causes_no_rejected_request() {
     let Bench { actor, handle, _data, .. } =
         bench(1, Limits { max_pending_requests: 2, ..Limits::default() });
     let asking: Vec<_> = (0..500)
@@ -111,15 +111,15 @@ async fn a_burst_of_askers_of_a_status_refuses_no_request() {
     let written = tokio::spawn(async move { writer.request(set("k"), RequestOptions::default()).await });
     settle().await;
     let actor = tokio::spawn(actor.run(std::future::pending()));
-    timeout(PATIENCE, written).await.unwrap().unwrap().expect("a permit was free");
+    timeout(TIMEOUT, written).await.unwrap().unwrap().expect("a permit was free");
     for asked in asking {
-        timeout(PATIENCE, asked).await.unwrap().unwrap().expect("each request is answered");
+        timeout(TIMEOUT, asked).await.unwrap().unwrap().expect("each request is answered");
     }
     actor.abort();
 }
 
 #[tokio::test]
-async fn time_passes_while_peers_speak_without_a_pause() {
+async fn ticks_advance_under_continuous_peer_traffic() {
     let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     let asked = tokio::spawn(async move {
@@ -132,13 +132,13 @@ async fn time_passes_while_peers_speak_without_a_pause() {
         peers.refused().await.unwrap();
         assert_eq!(actor.next_turn(&mut clock).await, None);
         tokio::task::yield_now().await;
-        assert!(begun.elapsed() < PATIENCE, "the request timed out long ago");
+        assert!(begun.elapsed() < TIMEOUT, "the request timed out long ago");
     }
     assert!(matches!(asked.await.unwrap(), Err(RequestError::NoLeader { .. })));
 }
 
 #[tokio::test]
-async fn pitfall_76_after_a_pause_the_node_hears_its_peers_before_it_counts_the_time() {
+async fn pitfall_76_after_a_pause_peer_messages_are_processed_before_ticks() {
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     // The timers of a thread that is busy do not run.
@@ -176,7 +176,7 @@ async fn stream(peers: &PeerHandle, from: NodeId) -> (ReplyTo, Responses) {
 /// Takes everything that waits into one turn, and returns the peers whose streams were lost.
 fn lost(actor: &mut Actor) -> Vec<NodeId> {
     let mut turn = Turn::default();
-    actor.drain(&mut turn, &mut Clock::new(PATIENCE));
+    actor.drain(&mut turn, &mut Clock::new(TIMEOUT));
     let lost = turn.events.iter().filter_map(|event| match event {
         Event::StreamLost { from } => Some(*from),
         _ => None,
@@ -185,15 +185,15 @@ fn lost(actor: &mut Actor) -> Vec<NodeId> {
 }
 
 #[tokio::test]
-async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
+async fn only_the_end_of_the_newest_stream_from_a_peer_is_reported() {
     let other = NodeId::new(3);
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
     let (older, _older) = stream(&peers, PEER).await;
     let (newer, _newer) = stream(&peers, PEER).await;
     let (others, _others) = stream(&peers, other).await;
-    peers.pulses_opened(PEER, Activity::default()).await.unwrap();
-    let pulses = peers.pulses_opened(PEER, Activity::default()).await.unwrap();
-    peers.stream_ended(pulses, false).await.unwrap();
+    peers.liveness_stream_opened(PEER, Activity::default()).await.unwrap();
+    let liveness = peers.liveness_stream_opened(PEER, Activity::default()).await.unwrap();
+    peers.stream_ended(liveness, false).await.unwrap();
     assert_eq!(lost(&mut actor), [], "pulses neither count nor replace a stream of appends");
     peers.stream_ended(older, false).await.unwrap();
     assert_eq!(lost(&mut actor), [], "the peer has opened another stream since");
@@ -222,14 +222,14 @@ async fn of_two_streams_of_a_peer_only_the_end_of_the_newer_one_is_news() {
 #[tokio::test]
 async fn each_answer_goes_back_on_the_stream_of_its_request() {
     let Bench { mut actor, peers, _data, .. } = bench(3, Limits::default());
-    let mut clock = Clock::new(PATIENCE);
+    let mut clock = Clock::new(TIMEOUT);
     let (_, (_older, mut older)) = stream(&peers, PEER).await;
     let (ended, gone) = stream(&peers, PEER).await;
     drop(gone);
     peers.stream_ended(ended, false).await.unwrap();
     let (_, (_newer, mut newer)) = stream(&peers, PEER).await;
     while older.is_empty() || newer.is_empty() {
-        let turn = timeout(PATIENCE, actor.next_turn(&mut clock)).await.expect("the flush is reported");
+        let turn = timeout(TIMEOUT, actor.next_turn(&mut clock)).await.expect("the flush is reported");
         assert_eq!(turn, None);
     }
     for answers in [&mut older, &mut newer] {
@@ -239,7 +239,7 @@ async fn each_answer_goes_back_on_the_stream_of_its_request() {
 }
 
 #[tokio::test]
-async fn the_log_hears_of_a_commit_only_after_the_write_that_has_replaced_its_entry() {
+async fn the_log_receives_a_commit_only_after_the_write_that_replaced_its_entry() {
     let Bench { mut actor, _data, .. } = bench(3, Limits::default());
     for (number, committed) in [(1, None), (2, Some(LogIndex::new(1)))] {
         let (seq, term) = (WriteSeq::new(number), Term::new(number));
@@ -251,10 +251,13 @@ async fn the_log_hears_of_a_commit_only_after_the_write_that_has_replaced_its_en
             entries: vec![Entry { id, kind: EntryKind::NoOp, payload: Bytes::new() }],
             committed: LogIndex::ZERO,
         };
-        actor.carry_out(Effects { writes: vec![write], committed, ..Effects::default() }, Instant::now());
+        actor.execute_effects(
+            Effects { writes: vec![write], committed, ..Effects::default() },
+            Instant::now(),
+        );
         actor.log.release();
         let flushed = actor.reports.wait_for(|report| report.persisted == seq || report.failed.is_some());
-        assert_eq!(timeout(PATIENCE, flushed).await.unwrap().unwrap().failed, None);
+        assert_eq!(timeout(TIMEOUT, flushed).await.unwrap().unwrap().failed, None);
     }
 }
 
@@ -278,7 +281,7 @@ async fn a_node_has_clients_while_a_watch_or_a_request_is_open() {
 }
 
 #[tokio::test]
-async fn a_forwarded_request_that_no_outbox_takes_is_asked_again_and_then_told() {
+async fn a_forward_that_no_outbox_accepts_is_retried_and_then_fails() {
     let Bench { mut actor, handle, peers, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     // The peer leads, but there is no link to it.
@@ -291,10 +294,10 @@ async fn a_forwarded_request_that_no_outbox_takes_is_asked_again_and_then_told()
     while !asked.is_finished() {
         assert_eq!(actor.next_turn(&mut clock).await, None);
         tokio::task::yield_now().await;
-        assert!(begun.elapsed() < PATIENCE, "the request timed out long ago");
+        assert!(begun.elapsed() < TIMEOUT, "the request timed out long ago");
     }
-    let told = asked.await.unwrap();
-    assert!(matches!(told, Err(RequestError::NoLeader { .. })), "it certainly never left: {told:?}");
+    let result = asked.await.unwrap();
+    assert!(matches!(result, Err(RequestError::NoLeader { .. })), "it certainly never left: {result:?}");
     assert!(actor.node.unfinished().is_none(), "nothing of it is left");
 }
 
@@ -310,7 +313,7 @@ async fn a_forwarded_request_has_the_time_that_its_client_still_has() {
             .unwrap();
     }
     let mut turn = Turn::default();
-    actor.drain(&mut turn, &mut Clock::new(PATIENCE));
+    actor.drain(&mut turn, &mut Clock::new(TIMEOUT));
     let left = turn.events.iter().filter_map(|event| match event {
         Event::Forwarded { timeout_ms, .. } => Some(*timeout_ms),
         _ => None,
@@ -332,11 +335,11 @@ async fn pitfall_87_a_full_mailbox_holds_up_no_peer_and_no_flush() {
     let refused = handle.request(set("c"), RequestOptions::default()).await;
     assert_eq!(refused, Err(RequestError::Overloaded { what: "max-pending-requests", limit: 2 }));
 
-    timeout(PATIENCE, peers.report(Event::LinkLost { to: PEER }))
+    timeout(TIMEOUT, peers.report(Event::LinkLost { to: PEER }))
         .await
         .expect("the peers' lane is separate")
         .unwrap();
-    let mut clock = Clock::new(PATIENCE);
+    let mut clock = Clock::new(TIMEOUT);
     let mut turn = Turn::default();
     actor.drain(&mut turn, &mut clock);
     let peers = turn.events.iter().position(|event| matches!(event, Event::LinkLost { .. })).unwrap();
@@ -356,7 +359,7 @@ async fn pitfall_25_permits_come_back_with_the_answers() {
             tokio::spawn(async move { handle.request(set(key), RequestOptions::default()).await })
         });
         for written in four {
-            timeout(PATIENCE, written).await.unwrap().unwrap().expect("there are four permits");
+            timeout(TIMEOUT, written).await.unwrap().unwrap().expect("there are four permits");
         }
         // A caller that does not wait for its response.
         let mut forgotten = Box::pin(handle.request(get("a"), RequestOptions::default()));
@@ -367,7 +370,7 @@ async fn pitfall_25_permits_come_back_with_the_answers() {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, idle).await.expect("no permit stays in use");
+        timeout(TIMEOUT, idle).await.expect("no permit stays in use");
     }
     actor.abort();
 }
@@ -383,14 +386,14 @@ async fn pitfall_54_the_actor_is_killed_and_every_caller_is_answered() {
         tokio::task::yield_now().await;
     }
     actor.abort();
-    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    let written = timeout(TIMEOUT, written).await.unwrap().unwrap();
     assert!(matches!(written, Err(RequestError::UnknownOutcome { .. })), "{written:?}");
-    let read = timeout(PATIENCE, read).await.unwrap().unwrap();
+    let read = timeout(TIMEOUT, read).await.unwrap().unwrap();
     assert_eq!(read, Err(RequestError::ShuttingDown));
 
     assert_eq!(handle.request(set("k"), RequestOptions::default()).await, Err(RequestError::ShuttingDown));
     assert_eq!(handle.status().await, Err(RequestError::ShuttingDown));
-    let voted = timeout(PATIENCE, candidate.call(envelope(), vote(1))).await.unwrap();
+    let voted = timeout(TIMEOUT, candidate.call(envelope(), vote(1))).await.unwrap();
     assert_eq!(voted, Err(ActorGone));
 }
 
@@ -409,51 +412,51 @@ async fn pitfall_54_the_log_fails_and_every_caller_is_answered() {
         failed: Some(lograft_storage::LogFailure::Broken("the disk is gone".to_owned())),
         ..empty_report()
     });
-    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    let written = timeout(TIMEOUT, written).await.unwrap().unwrap();
     let Err(RequestError::UnknownOutcome { reason }) = written else { panic!("{written:?}") };
     assert!(reason.contains("the disk is gone"), "{reason}");
-    let ended = timeout(PATIENCE, actor).await.unwrap().unwrap();
+    let ended = timeout(TIMEOUT, actor).await.unwrap().unwrap();
     assert_eq!(ended, ActorEnd::Halted(HaltReason::LogFailed("the disk is gone".to_owned())));
 }
 
 #[tokio::test]
-async fn pitfall_54_the_logs_thread_dies_without_a_word_and_the_node_halts() {
+async fn pitfall_54_the_node_halts_if_the_log_thread_dies_silently() {
     let (reports, log_reports) = watch::channel(empty_report());
     let Bench { actor, handle, _data, .. } = bench_with(1, Limits::default(), log_reports, |_| {});
     let written = tokio::spawn(async move { handle.request(set("k"), RequestOptions::default()).await });
     settle().await;
     drop(reports);
-    let ended = timeout(PATIENCE, actor.run(std::future::pending())).await.unwrap();
+    let ended = timeout(TIMEOUT, actor.run(std::future::pending())).await.unwrap();
     assert!(matches!(ended, ActorEnd::Halted(HaltReason::LogFailed(_))), "{ended:?}");
-    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    let written = timeout(TIMEOUT, written).await.unwrap().unwrap();
     assert_eq!(written, Err(RequestError::ShuttingDown), "the request never left the mailbox");
 }
 
 #[tokio::test]
-async fn pitfall_34_the_next_handshake_tells_a_peer_what_was_heard_of_its_disk() {
+async fn pitfall_34_the_next_handshake_carries_the_disk_watermark_of_the_peer() {
     let Bench { mut actor, peers, mut begins, _data, .. } = bench(3, Limits::default());
     let mut clock = Clock::new(actor.tick);
     assert_eq!(actor.next_turn(&mut clock).await, None);
     let to_peer = begins.try_recv().expect("the first turn names the peers");
-    assert_eq!((to_peer.peer.id, to_peer.outbox.heard()), (PEER, DiskWatermark::default()));
+    assert_eq!((to_peer.peer.id, to_peer.outbox.watermark()), (PEER, DiskWatermark::default()));
 
-    let introduction = Introduction { name: "n2".to_owned(), incarnation: 22, ..Introduction::default() };
-    peers.handshake(PEER, introduction, DiskWatermark::default()).await.unwrap();
+    let handshake_info = HandshakeInfo { name: "n2".to_owned(), incarnation: 22, ..HandshakeInfo::default() };
+    peers.handshake(PEER, handshake_info, DiskWatermark::default()).await.unwrap();
     let refused = raft::RequestVoteResponse { term: Term::new(5), granted: false, pre_vote: false };
     let envelope = Envelope { incarnation: 22, ..envelope() };
     let response = raft::Response::RequestVote(refused);
     peers.report(Event::PeerResponse { envelope, response }).await.unwrap();
     peers.report(Event::LinkLost { to: PEER }).await.unwrap();
     assert_eq!(actor.next_turn(&mut clock).await, None);
-    let heard = DiskWatermark { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
-    assert_eq!(to_peer.outbox.heard(), heard);
+    let watermark = DiskWatermark { incarnation: 22, term: Term::new(5), acknowledged: EntryId::ORIGIN };
+    assert_eq!(to_peer.outbox.watermark(), watermark);
 }
 
 #[tokio::test]
 async fn votes_that_wait_for_the_disk_are_bounded_and_leave_nothing_behind() {
     let (reports, log_reports) = watch::channel(empty_report());
     let Bench { mut actor, peers, _data, .. } = bench_with(3, Limits::default(), log_reports, |_| {});
-    let mut clock = Clock::new(PATIENCE);
+    let mut clock = Clock::new(TIMEOUT);
     let asking: Vec<_> = (1..=200)
         .map(|term| {
             let peers = peers.clone();
@@ -477,11 +480,11 @@ async fn votes_that_wait_for_the_disk_are_bounded_and_leave_nothing_behind() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_about_to_stop_says_so() {
+async fn a_stopping_node_reports_that_it_is_leaving() {
     let Bench { actor, handle, _data, .. } = bench(1, Limits::default());
     assert!(!handle.is_leaving());
     let other = handle.clone();
-    assert_eq!(timeout(PATIENCE, actor.run(std::future::ready(()))).await, Ok(ActorEnd::ShutDown));
+    assert_eq!(timeout(TIMEOUT, actor.run(std::future::ready(()))).await, Ok(ActorEnd::ShutDown));
     assert!(handle.is_leaving() && other.is_leaving());
 }
 
@@ -496,7 +499,7 @@ async fn shutdown_answers_what_waits_and_flushes() {
         tokio::task::yield_now().await;
     }
     drop(stop);
-    let written = timeout(PATIENCE, written).await.unwrap().unwrap();
+    let written = timeout(TIMEOUT, written).await.unwrap().unwrap();
     assert_eq!(written, Err(RequestError::ShuttingDown), "certainly not applied: no leader took it");
-    assert_eq!(timeout(PATIENCE, actor).await.unwrap().unwrap(), ActorEnd::ShutDown);
+    assert_eq!(timeout(TIMEOUT, actor).await.unwrap().unwrap(), ActorEnd::ShutDown);
 }

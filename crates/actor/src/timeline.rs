@@ -11,7 +11,7 @@ use crate::metrics::{Metrics, Stage};
 use crate::traces::Trace;
 
 /// More batches are never under way: a turn makes one, and the oldest are applied first.
-const MOST: usize = 4096;
+const MAX_BATCHES: usize = 4096;
 
 /// The writes of one turn.
 #[derive(Clone, Debug)]
@@ -50,8 +50,8 @@ impl Timeline {
     }
 
     /// A batch leaves for the log and the peers.
-    pub(super) fn leaves(&mut self, turn: u64, last: LogIndex, left_at: Instant) {
-        if self.under_way.len() == MOST {
+    pub(super) fn record_sent(&mut self, turn: u64, last: LogIndex, left_at: Instant) {
+        if self.under_way.len() == MAX_BATCHES {
             self.under_way.pop_front();
         }
         let completed_by = Arc::from("");
@@ -65,19 +65,19 @@ impl Timeline {
         while let Some(mut batch) = self.under_way.pop_front_if(|batch| batch.last <= commit) {
             batch.majority = began.saturating_duration_since(batch.left_at);
             batch.completed_by = by.into();
-            self.metrics.took(Stage::Majority, batch.majority);
-            self.metrics.took(Stage::Apply, now - began);
+            self.metrics.observe_stage(Stage::Majority, batch.majority);
+            self.metrics.observe_stage(Stage::Apply, now - began);
             self.committed.push(batch);
         }
     }
 
     /// The batch of a write that was taken in this turn and is answered now.
-    pub(super) fn of(&self, turn: u64) -> Option<&Batch> {
+    pub(super) fn batch_for_turn(&self, turn: u64) -> Option<&Batch> {
         self.committed.iter().find(|batch| batch.turn >= turn)
     }
 
     /// This node does not lead.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear(&mut self) {
         self.under_way.clear();
         self.committed.clear();
     }

@@ -33,49 +33,49 @@ pub(super) struct OpenForward {
 /// another request.
 #[derive(Debug)]
 pub(super) struct Tokens<T> {
-    places: Slab<(u64, T)>,
+    slots: Slab<(u64, T)>,
     inserted: u32,
 }
 
 impl<T> Default for Tokens<T> {
     fn default() -> Self {
-        Self { places: Slab::new(), inserted: 0 }
+        Self { slots: Slab::new(), inserted: 0 }
     }
 }
 
 impl<T> Tokens<T> {
     /// Returns the token of this value.
     pub(super) fn insert(&mut self, value: T) -> u64 {
-        let place = u32::try_from(self.places.vacant_key()).expect("each open request holds a permit");
+        let slot = u32::try_from(self.slots.vacant_key()).expect("each open request holds a permit");
         self.inserted = self.inserted.wrapping_add(1);
-        let token = u64::from(self.inserted) << 32 | u64::from(place);
-        self.places.insert((token, value));
+        let token = u64::from(self.inserted) << 32 | u64::from(slot);
+        self.slots.insert((token, value));
         token
     }
 
     pub(super) fn get_mut(&mut self, token: u64) -> Option<&mut T> {
-        self.places.get_mut(place_of(token)).filter(|(own, _)| *own == token).map(|(_, value)| value)
+        self.slots.get_mut(slot_index(token)).filter(|(own, _)| *own == token).map(|(_, value)| value)
     }
 
     pub(super) fn remove(&mut self, token: u64) -> Option<T> {
         self.get_mut(token)?;
-        Some(self.places.remove(place_of(token)).1)
+        Some(self.slots.remove(slot_index(token)).1)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.slots.is_empty()
     }
 
     pub(super) fn into_values(self) -> impl Iterator<Item = T> {
-        self.places.into_iter().map(|(_, (_, value))| value)
+        self.slots.into_iter().map(|(_, (_, value))| value)
     }
 }
 
-const fn place_of(token: u64) -> usize {
+const fn slot_index(token: u64) -> usize {
     token as u32 as usize
 }
 
@@ -84,12 +84,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_token_does_not_find_what_has_taken_its_place() {
+    fn a_stale_token_does_not_match_a_reused_slot() {
         let mut tokens = Tokens::default();
         let old = tokens.insert("first");
         assert_eq!(tokens.remove(old), Some("first"));
         let new = tokens.insert("second");
-        assert_eq!(place_of(new), place_of(old));
+        assert_eq!(slot_index(new), slot_index(old));
         assert_eq!((tokens.remove(old), tokens.get_mut(new)), (None, Some(&mut "second")));
     }
 }

@@ -61,7 +61,7 @@ impl Traces {
             Some(parent) if parent.is_valid() => parent.is_sampled().then_some(())?,
             _ => {
                 let mut is_due = false;
-                self.unasked.tell(|_| is_due = true);
+                self.unasked.record(|_| is_due = true);
                 is_due.then_some(())?;
             }
         }

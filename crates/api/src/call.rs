@@ -98,7 +98,7 @@ impl Session {
         };
         let response = result.unwrap_or_else(|error| render(&error));
         let code = outcome_label(&response);
-        metrics.served(admit.label, code, started.elapsed());
+        metrics.record_request(admit.label, code, started.elapsed());
         if let Some(trace) = trace {
             trace.end(code);
         }

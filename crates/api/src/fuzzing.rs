@@ -65,19 +65,19 @@ fn taken(request: Option<ClientRequest>, keeps_to_limits: bool) -> Option<Client
     request
 }
 
-/// The bytes of a field that may be text or bytes, if they are given only once and are not longer than `most`.
-fn one_of<'a>(text: &'a str, bytes: &'a [u8], most: usize) -> Option<&'a [u8]> {
+/// The bytes of a field that may be text or bytes, if they are given only once and are not longer than `max_bytes`.
+fn text_or_bytes<'a>(text: &'a str, bytes: &'a [u8], max_bytes: usize) -> Option<&'a [u8]> {
     let one = [text.as_bytes(), bytes].into_iter().find(|one| !one.is_empty()).unwrap_or_default();
-    (one.len() <= most && (text.is_empty() || bytes.is_empty())).then_some(one)
+    (one.len() <= max_bytes && (text.is_empty() || bytes.is_empty())).then_some(one)
 }
 
-fn key_of<'a>(text: &'a str, bytes: &'a [u8]) -> Option<&'a [u8]> {
-    one_of(text, bytes, limits().max_key_bytes).filter(|key| !key.is_empty())
+fn valid_key<'a>(text: &'a str, bytes: &'a [u8]) -> Option<&'a [u8]> {
+    text_or_bytes(text, bytes, limits().max_key_bytes).filter(|key| !key.is_empty())
 }
 
 /// Checks any Get.
 pub fn get(get: v1::GetRequest) -> &'static str {
-    let key = key_of(&get.key, &get.key_bytes);
+    let key = valid_key(&get.key, &get.key_bytes);
     let Some(request) = taken(submit(async |call| call.get(get.clone()).await), key.is_some()) else {
         return "refused";
     };
@@ -92,8 +92,8 @@ pub fn set(set: v1::SetRequest) -> &'static str {
     if set != plain {
         return write(submit(async |call| call.set(set).await));
     }
-    let key = key_of(&set.key, &set.key_bytes);
-    let value = one_of(&set.value, &set.value_bytes, limits().max_value_bytes);
+    let key = valid_key(&set.key, &set.key_bytes);
+    let value = text_or_bytes(&set.value, &set.value_bytes, limits().max_value_bytes);
     let request = taken(submit(async |call| call.set(plain).await), key.is_some() && value.is_some());
     let (Some(ClientRequest::Write(command)), Some(key), Some(value)) = (request, key, value) else {
         return "refused";
@@ -112,7 +112,7 @@ pub fn delete(delete: v1::DeleteRequest) -> &'static str {
     if delete != plain {
         return write(submit(async |call| call.delete(delete).await));
     }
-    let fits = key_of(&plain.key, &plain.key_bytes).is_some();
+    let fits = valid_key(&plain.key, &plain.key_bytes).is_some();
     let Some(ClientRequest::Write(command)) = taken(submit(async |call| call.delete(plain).await), fits)
     else {
         return "refused";
@@ -143,7 +143,7 @@ const fn largest_encoded(bytes: usize, operations: usize) -> usize {
 
 /// Checks any List.
 pub fn list(list: v1::ListRequest) -> &'static str {
-    let fits = |text: &str, bytes: &[u8]| one_of(text, bytes, limits().max_key_bytes).is_some();
+    let fits = |text: &str, bytes: &[u8]| text_or_bytes(text, bytes, limits().max_key_bytes).is_some();
     let has_start = !(list.start_after.is_empty() && list.start_after_bytes.is_empty());
     let fits = fits(&list.prefix, &list.prefix_bytes)
         && fits(&list.start_after, &list.start_after_bytes)
@@ -176,12 +176,12 @@ pub fn txn(message: v1::TxnRequest) -> &'static str {
 /// Checks that a request that reaches the node is within the limits.
 pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
     match asked {
-        ClientRequest::Write(Command::Once(once, command)) => {
-            assert!((1..=MAX_REQUEST_ID_BYTES).contains(&once.id.len()));
+        ClientRequest::Write(Command::Idempotent(request_id, command)) => {
+            assert!((1..=MAX_REQUEST_ID_BYTES).contains(&request_id.id.len()));
             keeps_to(&ClientRequest::Write((**command).clone()), limits);
         }
-        ClientRequest::Write(Command::By(signer, command)) => {
-            assert!((1..=MAX_NAME_BYTES).contains(&signer.user().len()));
+        ClientRequest::Write(Command::Authenticated(user_ref, command)) => {
+            assert!((1..=MAX_NAME_BYTES).contains(&user_ref.user().len()));
             keeps_to(&ClientRequest::Write((**command).clone()), limits);
         }
         ClientRequest::Write(Command::Access(change)) => {
@@ -189,7 +189,7 @@ pub(crate) fn keeps_to(asked: &ClientRequest, limits: &Limits) {
                 assert!((1..=MAX_NAME_BYTES).contains(&name.len()), "{name:?}");
             }
             if let AccessChange::SetRole { role, .. } = change {
-                assert!(role.keys.iter().all(|right| right.prefix.len() <= limits.max_key_bytes));
+                assert!(role.keys.iter().all(|permission| permission.prefix.len() <= limits.max_key_bytes));
             }
         }
         ClientRequest::Write(Command::Grant { lease, ttl_ms, label }) => {

@@ -41,7 +41,7 @@ struct Method {
     audience: Audience,
     limit: SizeLimit,
     /// Where the request has lists, whose elements are counted before it is decoded.
-    guard: Option<&'static Nesting>,
+    nesting: Option<&'static Nesting>,
     handler: fn(Incoming) -> BoxFuture<'static, Served>,
 }
 
@@ -64,7 +64,7 @@ enum SizeLimit {
 }
 
 macro_rules! methods {
-    ($($package:literal $name:literal $(as $label:literal)?: $kind:ident, $audience:expr, $limit:ident, $guard:expr
+    ($($package:literal $name:literal $(as $label:literal)?: $kind:ident, $audience:expr, $limit:ident, $nesting:expr
         => $serve:ident($($handler:expr)?);)*) => {
         &[$(Method {
             path: concat!("/", $package, ".", $name),
@@ -72,7 +72,7 @@ macro_rules! methods {
             kind: Kind::$kind,
             audience: $audience,
             limit: SizeLimit::$limit,
-            guard: $guard,
+            nesting: $nesting,
             handler: |incoming| incoming.$serve($($handler)?).boxed(),
         },)*]
     };
@@ -202,7 +202,7 @@ mod tests {
                 (true, _) => Kind::Bidirectional,
             };
             assert_eq!(row.kind, kind, "{path}");
-            assert_eq!(row.guard.is_some(), has_lists(&method.input(), 8), "the decode guard of {path}");
+            assert_eq!(row.nesting.is_some(), has_lists(&method.input(), 8), "the decode guard of {path}");
         }
         assert_eq!(METHODS.len(), described.len());
         assert!(pool.get_message_by_name("google.rpc.ErrorInfo").is_some());

@@ -11,7 +11,7 @@ mod txn;
 mod watch;
 
 use bytes::Bytes;
-use lograft_kv::{KeyRange, Once, VersionedValue};
+use lograft_kv::{KeyRange, RequestId, VersionedValue};
 use lograft_node::{Consistency, Header, Limits};
 use lograft_proto::v1;
 use lograft_service::{Error, validate};
@@ -57,9 +57,9 @@ fn key_range(
     Ok(KeyRange::prefix(&prefix).and(&KeyRange { start, end }))
 }
 
-fn request_id(id: String, issued_revision: u64) -> Option<Once> {
+fn request_id(id: String, issued_revision: u64) -> Option<RequestId> {
     let issued = (issued_revision > 0).then(|| Revision::new(issued_revision));
-    (!id.is_empty() || issued.is_some()).then_some(Once { id, issued })
+    (!id.is_empty() || issued.is_some()).then_some(RequestId { id, issued })
 }
 
 const fn consistency(serializable: bool) -> Consistency {

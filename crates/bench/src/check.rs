@@ -10,7 +10,7 @@ use super::KeyContent;
 use lograft_client::Error;
 
 /// How many findings are kept as text.
-const MOST_FINDINGS: usize = 5;
+const MAX_FINDINGS: usize = 5;
 
 /// What was written, by key.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Ledger {
     }
 
     /// Records the outcome of a write.
-    pub(super) fn note(&self, key: u64, sequence: u64, written: &Result<u64, Error>) {
+    pub(super) fn record_write(&self, key: u64, sequence: u64, written: &Result<u64, Error>) {
         let mut writes = self.writes();
         match written {
             Ok(revision) => {
@@ -83,7 +83,7 @@ impl Ledger {
     }
 
     /// Judges what a linearizable read has found after the load.
-    pub(super) fn judge(
+    pub(super) fn verify(
         &self,
         key: u64,
         found: Option<&KeyContent>,
@@ -100,8 +100,8 @@ impl Ledger {
             return Err(format!("is at revision {}: revision {} is lost", found.mod_revision, last.revision));
         }
         if found.mod_revision == last.revision {
-            let is_right = found.value == value(last.sequence);
-            return if is_right {
+            let is_correct = found.value == value(last.sequence);
+            return if is_correct {
                 Ok(())
             } else {
                 Err(format!("has another value at revision {}", last.revision))
@@ -135,13 +135,13 @@ impl CheckReport {
                 Some(format!("cannot be read: {error}"))
             }
         };
-        if let Some(finding) = finding.filter(|_| self.findings.len() < MOST_FINDINGS) {
+        if let Some(finding) = finding.filter(|_| self.findings.len() < MAX_FINDINGS) {
             self.findings.push(format!("{key} {finding}"));
         }
     }
 
     /// Whether every key could be read and holds what it must.
-    pub fn is_right(&self) -> bool {
+    pub fn is_correct(&self) -> bool {
         self.wrong == 0 && self.unread == 0
     }
 }
@@ -158,8 +158,8 @@ mod tests {
         Some(KeyContent { value: value(sequence), mod_revision })
     }
 
-    fn judge(ledger: &Ledger, found: Option<KeyContent>) -> Result<(), String> {
-        ledger.judge(0, found.as_ref(), value)
+    fn verify(ledger: &Ledger, found: Option<KeyContent>) -> Result<(), String> {
+        ledger.verify(0, found.as_ref(), value)
     }
 
     #[test]
@@ -167,45 +167,45 @@ mod tests {
         let ledger = Ledger::new(1);
         assert!(!ledger.is_checked(0));
         // Two clients wrote the key concurrently: the first acknowledgement was of the later write.
-        ledger.note(0, 2, &Ok(8));
-        ledger.note(0, 1, &Ok(7));
+        ledger.record_write(0, 2, &Ok(8));
+        ledger.record_write(0, 1, &Ok(7));
         assert!(ledger.is_checked(0));
-        assert_eq!(judge(&ledger, found(2, 8)), Ok(()));
-        for (wrong, says) in [
+        assert_eq!(verify(&ledger, found(2, 8)), Ok(()));
+        for (wrong, expected) in [
             (None, "has no value"),
             (found(1, 7), "revision 8 is lost"),
             (found(1, 8), "another value"),
             (found(3, 9), "revision 9"),
         ] {
-            let said = judge(&ledger, wrong).unwrap_err();
-            assert!(said.contains(says), "{said}");
+            let message = verify(&ledger, wrong).unwrap_err();
+            assert!(message.contains(expected), "{message}");
         }
     }
 
     #[test]
     fn a_write_with_an_unknown_outcome_may_be_there_and_one_that_was_not_applied_may_not() {
         let ledger = Ledger::new(1);
-        ledger.note(0, 1, &Err(Error::UnknownOutcome("lost".into())));
+        ledger.record_write(0, 1, &Err(Error::UnknownOutcome("lost".into())));
         assert!(!ledger.is_checked(0), "what the key held before is not known");
-        ledger.note(0, 2, &Ok(7));
-        ledger.note(0, 3, &Err(Error::Failed("no leader".into())));
-        assert_eq!(judge(&ledger, found(2, 7)), Ok(()));
-        assert_eq!(judge(&ledger, found(1, 9)), Ok(()), "it was applied later");
-        assert!(judge(&ledger, found(3, 8)).is_err(), "it was said not to be applied");
-        assert!(judge(&ledger, found(1, 6)).is_err(), "the acknowledged one came later");
+        ledger.record_write(0, 2, &Ok(7));
+        ledger.record_write(0, 3, &Err(Error::Failed("no leader".into())));
+        assert_eq!(verify(&ledger, found(2, 7)), Ok(()));
+        assert_eq!(verify(&ledger, found(1, 9)), Ok(()), "it was applied later");
+        assert!(verify(&ledger, found(3, 8)).is_err(), "it was said not to be applied");
+        assert!(verify(&ledger, found(1, 6)).is_err(), "the acknowledged one came later");
     }
 
     #[test]
     fn a_check_counts_and_keeps_the_first_findings() {
         let mut checked = CheckReport::default();
         checked.count("a", Ok(Ok(())));
-        assert!(checked.is_right());
+        assert!(checked.is_correct());
         for _ in 0..10 {
             checked.count("b", Ok(Err("is wrong".to_owned())));
         }
         checked.count("c", Err(Error::Failed("slow".into())));
         assert_eq!((checked.keys, checked.wrong, checked.unread), (11, 10, 1));
-        assert_eq!(checked.findings, ["b is wrong"; MOST_FINDINGS]);
-        assert!(!checked.is_right());
+        assert_eq!(checked.findings, ["b is wrong"; MAX_FINDINGS]);
+        assert!(!checked.is_correct());
     }
 }

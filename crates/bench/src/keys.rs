@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_of_reads_is_kept() {
+    fn the_read_percentage_is_respected() {
         for (reads_percent, expected) in [(0, 0..1), (25, 2300..2700), (100, 10_000..10_001)] {
             let mut keys = Keys::new(&Plan { reads_percent, ..Plan::default() }, 0);
             let reads = (0..10_000).filter(|_| keys.draw_is_read()).count();

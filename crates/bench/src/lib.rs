@@ -183,7 +183,7 @@ impl<T: Target> Load<T> {
         let schedule = self.plan.rate.map(|rate| Arc::new(Schedule::new(rate, now, end)));
         let clock = schedule.clone().map(|schedule| {
             let load = Arc::clone(self);
-            tokio::task::spawn_blocking(move || schedule.keep(&load.stopped))
+            tokio::task::spawn_blocking(move || schedule.run_clock(&load.stopped))
         });
         self.each_client(&meter, |load, meter, client| {
             let schedule = schedule.clone();
@@ -236,7 +236,7 @@ impl<T: Target> Load<T> {
                     }
                     let found = load.read_back(client, key).await;
                     let value = |sequence| load.plan.value(key, sequence);
-                    let verdict = found.map(|found| ledger.judge(key, found.as_ref(), value));
+                    let verdict = found.map(|found| ledger.verify(key, found.as_ref(), value));
                     let mut checked = checked.lock().unwrap_or_else(PoisonError::into_inner);
                     checked.count(&load.plan.key(key), verdict);
                     load.done.fetch_add(1, Ordering::Relaxed);
@@ -270,17 +270,17 @@ impl<T: Target> Load<T> {
         let value = self.plan.value(key, sequence);
         let written = self.connection(connection).set(self.plan.key(key), value).await;
         if let Some(ledger) = &self.ledger {
-            ledger.note(key, sequence, &written);
+            ledger.record_write(key, sequence, &written);
         }
-        self.ended(meter, &meter.writes, intended, written.err(), Tally::fail_write).await;
+        self.record_result(meter, &meter.writes, intended, written.err(), Tally::fail_write).await;
     }
 
     async fn read(&self, connection: usize, key: u64, intended: Instant, meter: &Meter) {
         let read = self.connection(connection).get(self.plan.key(key), self.plan.serializable).await;
-        self.ended(meter, &meter.reads, intended, read.err(), Tally::fail_read).await;
+        self.record_result(meter, &meter.reads, intended, read.err(), Tally::fail_read).await;
     }
 
-    async fn ended(
+    async fn record_result(
         &self,
         meter: &Meter,
         tally: &Mutex<Tally>,

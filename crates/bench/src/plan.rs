@@ -27,7 +27,7 @@ pub struct Plan {
     pub keys: u64,
     /// How keys are drawn.
     pub distribution: Distribution,
-    /// The length of a key in bytes, at least [`Plan::least_key_bytes`].
+    /// The length of a key in bytes, at least [`Plan::min_key_bytes`].
     pub key_bytes: usize,
     /// The length of a value in bytes.
     pub value_bytes: usize,
@@ -82,7 +82,7 @@ pub enum Distribution {
 
 impl Plan {
     /// The shortest key length, in bytes, that can number this many keys.
-    pub fn least_key_bytes(keys: u64) -> usize {
+    pub fn min_key_bytes(keys: u64) -> usize {
         PREFIX.len() + keys.saturating_sub(1).to_string().len()
     }
 
@@ -98,8 +98,8 @@ impl Plan {
         // Ten characters of six bits each fit into a number.
         for characters in value.chunks_mut(10) {
             let bits = random.next_u64();
-            for (place, character) in characters.iter_mut().enumerate() {
-                *character = ALPHABET[(bits >> (6 * place)) as usize % ALPHABET.len()];
+            for (index, character) in characters.iter_mut().enumerate() {
+                *character = ALPHABET[(bits >> (6 * index)) as usize % ALPHABET.len()];
             }
         }
         String::from_utf8(value).expect("the alphabet is ASCII")
@@ -125,10 +125,10 @@ mod tests {
         let plan = Plan { key_bytes: 12, ..Plan::default() };
         assert_eq!(plan.key(0), "bench/000000");
         assert!(plan.key(9) < plan.key(10));
-        for (keys, least) in [(1, 7), (10, 7), (11, 8), (MAX_KEYS, 14)] {
-            assert_eq!(Plan::least_key_bytes(keys), least, "{keys}");
-            let plan = Plan { key_bytes: least, ..Plan::default() };
-            assert_eq!(plan.key(keys - 1).len(), least);
+        for (keys, min_bytes) in [(1, 7), (10, 7), (11, 8), (MAX_KEYS, 14)] {
+            assert_eq!(Plan::min_key_bytes(keys), min_bytes, "{keys}");
+            let plan = Plan { key_bytes: min_bytes, ..Plan::default() };
+            assert_eq!(plan.key(keys - 1).len(), min_bytes);
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// The longest time that a stop goes unnoticed.
-const LONGEST_SLEEP: Duration = Duration::from_millis(50);
+const MAX_SLEEP: Duration = Duration::from_millis(50);
 
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
@@ -37,8 +37,8 @@ impl Schedule {
     /// Waits for the next operation. Returns its number and when it was due, or `None` if the schedule is over.
     pub(super) async fn next(&self) -> Option<(usize, Instant)> {
         self.permits.acquire().await.ok()?.forget();
-        let place = self.taken.fetch_add(1, Ordering::Relaxed);
-        Some((usize::try_from(place).expect("a 64-bit machine"), self.due(place)))
+        let index = self.taken.fetch_add(1, Ordering::Relaxed);
+        Some((usize::try_from(index).expect("a 64-bit machine"), self.due(index)))
     }
 
     /// The operations that were due, but not taken.
@@ -47,14 +47,14 @@ impl Schedule {
     }
 
     /// Releases operations as they become due. Blocks until the end, or until stopped.
-    pub(super) fn keep(&self, stopped: &AtomicBool) {
+    pub(super) fn run_clock(&self, stopped: &AtomicBool) {
         loop {
             let now = Instant::now();
             if now >= self.end || stopped.load(Ordering::Relaxed) {
                 break;
             }
             let next = self.release(now).min(self.end);
-            std::thread::sleep(next.saturating_duration_since(Instant::now()).min(LONGEST_SLEEP));
+            std::thread::sleep(next.saturating_duration_since(Instant::now()).min(MAX_SLEEP));
         }
         if !stopped.load(Ordering::Relaxed) {
             // Release the operations that became due since the last round.
@@ -80,8 +80,8 @@ impl Schedule {
     }
 
     /// When the operation at this position, from 0, is due. Rounded up, so that it is certainly due by then.
-    fn due(&self, place: u64) -> Instant {
-        let nanos = (u128::from(place) * NANOS_PER_SECOND).div_ceil(u128::from(self.rate));
+    fn due(&self, index: u64) -> Instant {
+        let nanos = (u128::from(index) * NANOS_PER_SECOND).div_ceil(u128::from(self.rate));
         self.begin + Duration::from_nanos(u64::try_from(nanos).expect("less than five centuries"))
     }
 }
@@ -106,9 +106,9 @@ mod tests {
         let schedule = schedule(100, ms(1000));
         // Nobody was free for 35 ms: four operations have become due meanwhile.
         assert_eq!(schedule.release(schedule.begin + ms(35)), schedule.begin + ms(40));
-        for place in 0..4 {
-            let intended = schedule.begin + ms(10 * place as u64);
-            assert_eq!(schedule.next().now_or_never(), Some(Some((place, intended))));
+        for index in 0..4 {
+            let intended = schedule.begin + ms(10 * index as u64);
+            assert_eq!(schedule.next().now_or_never(), Some(Some((index, intended))));
         }
         assert_eq!(schedule.next().now_or_never(), None, "the next one is not due");
     }
@@ -118,11 +118,11 @@ mod tests {
         for rate in [1, 3, 7, 1000, 999_983, 1_000_000] {
             let schedule = schedule(rate, ms(3000));
             let mut at = schedule.begin;
-            for place in 1..100 {
+            for index in 1..100 {
                 let next = schedule.release(at);
-                assert_eq!(schedule.released.load(Ordering::Relaxed), place, "at {rate} per second");
+                assert_eq!(schedule.released.load(Ordering::Relaxed), index, "at {rate} per second");
                 schedule.release(next - Duration::from_nanos(1));
-                assert_eq!(schedule.released.load(Ordering::Relaxed), place, "not earlier, at {rate}");
+                assert_eq!(schedule.released.load(Ordering::Relaxed), index, "not earlier, at {rate}");
                 at = next;
                 if at >= schedule.end {
                     break;
@@ -134,11 +134,11 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_takes_before_the_end_is_unsent() {
+    fn operations_not_taken_before_the_end_count_as_unsent() {
         let schedule = schedule(1000, ms(20));
         schedule.release(schedule.begin);
         assert_eq!(schedule.next().now_or_never(), Some(Some((0, schedule.begin))));
-        schedule.keep(&AtomicBool::new(false));
+        schedule.run_clock(&AtomicBool::new(false));
         assert_eq!(schedule.next().now_or_never(), Some(None), "it is over");
         assert_eq!(schedule.unsent(), 19);
     }
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_schedule_that_was_stopped_is_over() {
         let schedule = schedule(1, ms(1_000_000));
-        schedule.keep(&AtomicBool::new(true));
+        schedule.run_clock(&AtomicBool::new(true));
         assert_eq!(schedule.next().now_or_never(), Some(None));
         assert_eq!(schedule.unsent(), 0);
     }

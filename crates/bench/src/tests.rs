@@ -73,7 +73,7 @@ async fn a_run_in_a_closed_loop_reads_and_writes() {
     assert!(part.reads.succeeded() > 0 && part.writes.succeeded() > 0);
     assert!(part.elapsed >= Duration::from_millis(20) && part.unsent == 0);
     let checked = load.check().await.unwrap();
-    assert!(checked.is_right() && checked.keys == 10, "{checked:?}");
+    assert!(checked.is_correct() && checked.keys == 10, "{checked:?}");
 }
 
 #[tokio::test]
@@ -87,7 +87,7 @@ async fn an_open_loop_sends_what_is_due_and_does_not_measure_the_warm_up() {
 }
 
 #[tokio::test]
-async fn a_connection_that_fails_at_once_takes_only_its_share_of_an_open_loop() {
+async fn a_connection_that_fails_fast_does_not_dominate_an_open_loop() {
     let plan = Plan { rate: Some(1000), duration: Duration::from_millis(100), ..plan() };
     let dead = InMemory { fault: Some(|_| Fault::NotApplied), ..InMemory::default() };
     let load = Load::new(plan, vec![InMemory::default(), dead]);
@@ -117,7 +117,7 @@ async fn the_check_finds_a_lost_write_and_forgives_an_unknown_one() {
         assert!(matches!(writes.first_error.as_deref(), Some("the response was lost" | "no leader")));
     }
     let checked = vague.check().await.unwrap();
-    assert!(checked.is_right() && checked.keys > 0, "{checked:?}");
+    assert!(checked.is_correct() && checked.keys > 0, "{checked:?}");
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ use tonic::transport::{self, Channel};
 use super::error::Error;
 use lograft_net::HttpUrl;
 use lograft_net::tls::{self, TlsFiles};
-use lograft_net::wording::{in_words, innermost};
+use lograft_net::wording::{format_rounded, root_cause};
 use lograft_net::{self as net, Duplex, Resolver, Stream};
 
 /// An address to connect to, and the connection in use.
@@ -99,7 +99,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// Others could read it on its way.
-    pub(super) fn takes_token(&self) -> Result<(), Error> {
+    pub(super) fn check_token_allowed(&self) -> Result<(), Error> {
         if self.is_private {
             return Ok(());
         }
@@ -125,7 +125,7 @@ impl Endpoint {
     }
 
     /// Makes the next call connect anew.
-    pub(super) async fn forget(&self) {
+    pub(super) async fn disconnect(&self) {
         *self.connection.lock().await = None;
     }
 
@@ -140,8 +140,8 @@ impl Endpoint {
         let handshake = |stream| self.handshake(stream, tls.clone(), deadline).boxed();
         let limit = self.stage_timeout(deadline);
         match timeout_at(deadline, target.connect(limit, handshake)).await {
-            Ok(connected) => connected.map_err(|error| innermost(&error)),
-            Err(_) => Err(format!("no connection within {}", in_words(limit))),
+            Ok(connected) => connected.map_err(|error| root_cause(&error)),
+            Err(_) => Err(format!("no connection within {}", format_rounded(limit))),
         }
     }
 
@@ -159,30 +159,33 @@ impl Endpoint {
         let handshake = async {
             let stream: Box<dyn Duplex> = match tls {
                 Some((name, connector)) => {
-                    Box::new(connector.connect(name, stream).await.map_err(tls::refusal)?)
+                    Box::new(connector.connect(name, stream).await.map_err(tls::client_handshake_error)?)
                 }
                 None => stream,
             };
             let ((first, first_bytes), open) = (oneshot::channel(), Arc::new(()));
-            let mut stream = Some(watched(stream, first, Arc::clone(&open)));
+            let mut stream = Some(notify_on_first_read(stream, first, Arc::clone(&open)));
             let once = move || {
                 ready(stream.take().ok_or_else(|| io::Error::other("the connection was lost"))).boxed()
             };
             let channel = net::channel(self.transport.clone(), Box::new(once)).await;
-            let channel = channel.map_err(|error| io::Error::other(innermost(&error)))?;
+            let channel = channel.map_err(|error| io::Error::other(root_cause(&error)))?;
             first_bytes.await.map_err(|_| io::Error::other(self.why_closed()))?;
             Ok(Connection { channel, open: Arc::downgrade(&open) })
         };
         let limit = self.stage_timeout(deadline);
         timeout_at(deadline.min(Instant::now() + limit), handshake).await.unwrap_or_else(|_| {
-            Err(io::Error::other(format!("connected, but nothing was answered within {}", in_words(limit))))
+            Err(io::Error::other(format!(
+                "connected, but nothing was answered within {}",
+                format_rounded(limit)
+            )))
         })
     }
 
     fn why_closed(&self) -> String {
         match &self.tls {
             None => "the connection was closed at once".to_owned(),
-            Some((_, files)) => files.own_defect().unwrap_or_else(|| {
+            Some((_, files)) => files.diagnose_client_cert().unwrap_or_else(|| {
                 "the connection was closed at once: the node may want another certificate (--cert, --key)"
                     .to_owned()
             }),
@@ -191,9 +194,13 @@ impl Endpoint {
 }
 
 /// Reports the first bytes that arrive, and keeps `open` as long as the connection.
-fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -> Box<dyn Duplex> {
+fn notify_on_first_read(
+    stream: Box<dyn Duplex>,
+    first: oneshot::Sender<()>,
+    open: Arc<()>,
+) -> Box<dyn Duplex> {
     let mut watching = Some(first);
-    let hear = move |bytes: &[u8]| {
+    let on_read = move |bytes: &[u8]| {
         let _kept = &open;
         // At the end of the connection, this is called without bytes.
         if let Some(first) = watching.take_if(|_| !bytes.is_empty()) {
@@ -201,5 +208,5 @@ fn watched(stream: Box<dyn Duplex>, first: oneshot::Sender<()>, open: Arc<()>) -
             let _ = first.send(());
         }
     };
-    Box::new(InspectReader::new(stream, hear))
+    Box::new(InspectReader::new(stream, on_read))
 }

@@ -9,7 +9,7 @@ use tonic::{Code, ConnectError, Status, TimeoutExpired};
 use tonic_types::StatusExt;
 
 use super::{FOUND_MOD_REVISION, OUTCOME};
-use lograft_net::wording::{self, in_words};
+use lograft_net::wording::{self, format_rounded};
 
 /// The error of a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ impl From<&str> for Cause {
 
 impl From<&Status> for Cause {
     fn from(status: &Status) -> Self {
-        Self { reason: reason(status), message: wording::of_status(status) }
+        Self { reason: reason(status), message: wording::status_message(status) }
     }
 }
 
@@ -92,14 +92,14 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// The failure of a call whose timeout was `patience`.
-    pub(super) fn of(status: Status, patience: Duration) -> Self {
-        if not_taken(&status) {
-            return Self::NotConnected(wording::of_status(&status));
+    /// The failure of a call whose timeout was `timeout`.
+    pub(super) fn from_status(status: Status, timeout: Duration) -> Self {
+        if was_not_sent(&status) {
+            return Self::NotConnected(wording::status_message(&status));
         }
         // The library watches the deadline too.
         let is_expired = wording::causes(&status).any(|cause| cause.is::<TimeoutExpired>());
-        if is_expired { Self::Silent(patience) } else { Self::Status(status) }
+        if is_expired { Self::Silent(timeout) } else { Self::Status(status) }
     }
 
     /// Whether another endpoint may serve a read that this one failed to serve.
@@ -114,7 +114,7 @@ impl Failure {
     }
 
     /// Whether a node refused the request for now: it had no effect, never will, and may be sent again.
-    pub(super) fn is_for_now(&self) -> bool {
+    pub(super) fn is_transient_rejection(&self) -> bool {
         let Self::Status(status) = self else { return false };
         status.code() == Code::Unavailable && !is_local(status) && is_not_applied(status)
     }
@@ -138,15 +138,15 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotConnected(why) => f.write_str(why),
-            Self::Silent(waited) => write!(f, "no response within {}", in_words(*waited)),
-            Self::Status(status) => f.write_str(&wording::of_status(status)),
+            Self::Silent(waited) => write!(f, "no response within {}", format_rounded(*waited)),
+            Self::Status(status) => f.write_str(&wording::status_message(status)),
         }
     }
 }
 
 impl Error {
     /// The error of a read that these endpoints, in this order, failed to serve.
-    pub(super) fn of_read(failures: &[(&str, Failure)]) -> Self {
+    pub(super) fn from_read(failures: &[(&str, Failure)]) -> Self {
         let statuses = || failures.iter().filter_map(|(_, failure)| failure.status());
         let is_invalid = |status: &&Status| matches!(status.code(), Code::InvalidArgument | Code::OutOfRange);
         if let Some(status) = statuses().find(is_invalid) {
@@ -155,14 +155,18 @@ impl Error {
         if let Some(status) = statuses().find(|status| is_denial(status)) {
             return Self::Denied(status.into());
         }
-        let words = words(failures);
+        let message = describe_failures(failures);
         let reason = statuses().rev().find_map(reason);
         let none_sent = failures.iter().all(|(_, failure)| matches!(failure, Failure::NotConnected(_)));
-        if none_sent { Self::BadConnection(words) } else { Self::Failed(Cause { reason, message: words }) }
+        if none_sent {
+            Self::BadConnection(message)
+        } else {
+            Self::Failed(Cause { reason, message: message })
+        }
     }
 
     /// The error of a watch that has begun; `None`: it can go on at another node.
-    pub(super) fn of_watch(status: &Status) -> Option<Self> {
+    pub(super) fn from_watch(status: &Status) -> Option<Self> {
         match status.code() {
             // The changes that must not be left out are gone: no node will ever have them again.
             Code::InvalidArgument | Code::OutOfRange => Some(Self::Invalid(status.into())),
@@ -184,18 +188,18 @@ impl Error {
     }
 
     /// Whether the same request may succeed later.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Self::BadConnection(_) | Self::Failed(_))
     }
 
     /// The error of a write that could not be sent to any of these endpoints.
-    pub(super) fn of_unsent_write(failures: &[(&str, Failure)]) -> Self {
-        Self::BadConnection(words(failures))
+    pub(super) fn from_unsent_write(failures: &[(&str, Failure)]) -> Self {
+        Self::BadConnection(describe_failures(failures))
     }
 
     /// The error of a write that was sent to this endpoint. Unless something proves that it was not applied, the
     /// outcome is unknown.
-    pub(super) fn of_write(address: &str, failure: &Failure) -> Self {
+    pub(super) fn from_write(address: &str, failure: &Failure) -> Self {
         let Failure::Status(status) = failure else {
             return Self::unknown(address, failure);
         };
@@ -236,7 +240,7 @@ fn is_denial(status: &Status) -> bool {
 }
 
 /// What happened at each endpoint. If only one endpoint was asked, the server's own words need no address.
-fn words(failures: &[(&str, Failure)]) -> String {
+fn describe_failures(failures: &[(&str, Failure)]) -> String {
     match failures {
         [(_, failure)] if !failure.is_local() => failure.to_string(),
         failures => {
@@ -258,7 +262,7 @@ fn found(status: &Status) -> Option<u64> {
 }
 
 /// Whether no server processed the request: it was never sent, or reached a server that was closing the connection.
-fn not_taken(status: &Status) -> bool {
+fn was_not_sent(status: &Status) -> bool {
     let was_dropped = |error: &hyper::Error| error.is_canceled();
     // Only streams after the last one that the server processed get this error (RFC 9113, section 6.8).
     let was_too_late = |error: &h2::Error| error.is_go_away() && error.is_remote();

@@ -17,7 +17,7 @@ pub(super) struct KnownCluster(Mutex<State>);
 struct State {
     id: Option<u64>,
     /// The endpoints that were of another cluster, since the last response.
-    strangers: BTreeSet<usize>,
+    foreign_endpoints: BTreeSet<usize>,
 }
 
 impl KnownCluster {
@@ -30,15 +30,15 @@ impl KnownCluster {
     /// replaces.
     pub(super) fn responded(&self, id: Option<u64>) {
         if id.is_some() {
-            *self.state() = State { id, strangers: BTreeSet::new() };
+            *self.state() = State { id, foreign_endpoints: BTreeSet::new() };
         }
     }
 
     /// The endpoint at this place, one of `endpoints`, is of another cluster.
     pub(super) fn refused(&self, at: usize, endpoints: usize) {
         let mut state = self.state();
-        state.strangers.insert(at);
-        if state.strangers.len() == endpoints {
+        state.foreign_endpoints.insert(at);
+        if state.foreign_endpoints.len() == endpoints {
             *state = State::default();
         }
     }

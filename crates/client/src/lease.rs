@@ -81,7 +81,7 @@ impl Client {
             return Ok(());
         }
         match self.leases(v1::LeaseListRequest { start_after: u64::MAX, limit: 1 }).await {
-            Err(error) if error.may_pass() => Err(error),
+            Err(error) if error.is_transient() => Err(error),
             // The write hears of a refusal by itself.
             Ok(_) | Err(_) => Ok(()),
         }
@@ -154,7 +154,7 @@ impl Client {
 
     /// Keeps a lease alive that can be relied on until then.
     fn keep(&self, keeper: Self, id: u64, first_until: Instant) -> Lease {
-        let (told, until) = watch::channel(first_until);
+        let (until_tx, until) = watch::channel(first_until);
         let task = tokio::spawn(async move {
             let mut until = first_until;
             loop {
@@ -168,12 +168,12 @@ impl Client {
                     match keeper.keep_alive_until(id, until.min(sent + keeper.command_timeout)).await {
                         // It has ended.
                         Ok(answer) if answer.ttl_ms == 0 => {
-                            told.send_replace(sent);
+                            until_tx.send_replace(sent);
                             return;
                         }
                         Ok(answer) => {
                             until = until.max(sent + Duration::from_millis(answer.ttl_ms));
-                            told.send_replace(until);
+                            until_tx.send_replace(until);
                             break;
                         }
                         Err(_) => sleep(RETRY).await,
@@ -198,8 +198,8 @@ fn name_for(purpose: &str) -> String {
         return holder;
     }
     // The end says who it is: a long purpose is cut.
-    let room = MAX_LEASE_NAME_BYTES.saturating_sub(holder.len() + ", ".len());
-    let cut = purpose.floor_char_boundary(room);
+    let max_purpose_bytes = MAX_LEASE_NAME_BYTES.saturating_sub(holder.len() + ", ".len());
+    let cut = purpose.floor_char_boundary(max_purpose_bytes);
     format!("{}, {holder}", &purpose[..cut])
 }
 

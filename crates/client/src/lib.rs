@@ -76,7 +76,7 @@ const SLOW_AFTER: Duration = Duration::from_millis(300);
 
 /// The first and the longest pause before a request that was refused for now is sent again. An election, or the stop of
 /// a leader, takes some hundredths of a second at best.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
+const BACKOFF_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(320));
 
 /// How long the next chunk of a backup may take: a node reads it from its disk.
 pub const CHUNK_WITHIN: Duration = Duration::from_secs(60);
@@ -137,11 +137,11 @@ pub struct Client {
     /// The position of the endpoint that a call tries first.
     in_use: Arc<AtomicUsize>,
     /// The newest revision in the response to a write.
-    heard: Arc<AtomicU64>,
+    seen_revision: Arc<AtomicU64>,
     /// The cluster that requests are meant for.
     cluster: Arc<known_cluster::KnownCluster>,
     /// Is told when a write is sent again.
-    tell: fn(&str),
+    log_retry: fn(&str),
 }
 
 impl Client {
@@ -164,7 +164,7 @@ impl Client {
             return Err(Error::Invalid(why.into()));
         }
         if options.token.is_some() && !options.insecure_token {
-            endpoints.iter().try_for_each(Endpoint::takes_token)?;
+            endpoints.iter().try_for_each(Endpoint::check_token_allowed)?;
         }
         let authorization = options.token.as_ref().map(|token| {
             let value = AsciiMetadataValue::try_from(format!("Bearer {token}"));
@@ -179,16 +179,16 @@ impl Client {
             command_timeout: options.command_timeout,
             request_ids: options.request_ids,
             in_use: Arc::default(),
-            heard: Arc::default(),
+            seen_revision: Arc::default(),
             cluster: Arc::default(),
-            tell: |_| {},
+            log_retry: |_| {},
         })
     }
 
-    /// Calls `tell` with a sentence whenever a write is sent again because its response was lost.
+    /// Calls `log_retry` with a sentence whenever a write is sent again because its response was lost.
     #[must_use]
-    pub fn telling(self, tell: fn(&str)) -> Self {
-        Self { tell, ..self }
+    pub fn with_retry_logger(self, log_retry: fn(&str)) -> Self {
+        Self { log_retry, ..self }
     }
 
     /// Reads one key.
@@ -241,7 +241,7 @@ impl Client {
     /// See [`Error`]. After [`Error::Failed`] the node may still be writing the file.
     pub async fn snapshot(&self) -> Result<v1::SnapshotResponse, Error> {
         let call = Call::unary("/lograft.v1.Cluster/Snapshot");
-        decode(self.once(call, &v1::SnapshotRequest {}).await?.1)
+        decode(self.call_once(call, &v1::SnapshotRequest {}).await?.1)
     }
 
     /// Makes another member lead: the one with this name or id, or the one that is most up to date. It is asked for once.
@@ -250,7 +250,7 @@ impl Client {
     /// See [`Error`].
     pub async fn transfer_leadership(&self, to: String) -> Result<v1::TransferLeadershipResponse, Error> {
         let call = Call::unary("/lograft.v1.Cluster/TransferLeadership");
-        decode(self.once(call, &v1::TransferLeadershipRequest { to }).await?.1)
+        decode(self.call_once(call, &v1::TransferLeadershipRequest { to }).await?.1)
     }
 
     /// Changes the members. A change that may have been made is never sent again.
@@ -280,7 +280,7 @@ impl Client {
     pub async fn backup(&self, serializable: bool) -> Result<Chunks, Error> {
         let call = Call::streaming("/lograft.v1.Cluster/Backup");
         let request = v1::BackupRequest { serializable, stamped: true };
-        Ok(Chunks { stream: self.once(call, &request).await?.1 })
+        Ok(Chunks { stream: self.call_once(call, &request).await?.1 })
     }
 
     /// The status of each endpoint, in the order given; all are asked concurrently.
@@ -311,7 +311,7 @@ impl Client {
             async move {
                 let address = self.endpoints[at].address();
                 let answer = self.ask(at, call, message, deadline).await;
-                (address.to_owned(), answer.map_err(|failure| Error::of_read(&[(address, failure)])))
+                (address.to_owned(), answer.map_err(|failure| Error::from_read(&[(address, failure)])))
             }
         };
         futures_util::future::join_all((0..self.endpoints.len()).map(ask)).boxed()
@@ -335,7 +335,7 @@ impl Client {
     ) -> BoxFuture<'_, Result<Bytes, Error>> {
         let reading = async move {
             let ask = |at: usize| self.ask(at, call, message.clone(), deadline).boxed();
-            let (mut pauses, mut was_refused) = (Pauses::new(deadline), false);
+            let (mut backoff, mut was_refused) = (Backoff::new(deadline), false);
             loop {
                 let failures = match self.race(deadline, &[], ask).await {
                     Ok((_, answer)) => {
@@ -345,9 +345,9 @@ impl Client {
                     Err(failures) => failures,
                 };
                 // Some node answered that it cannot serve now.
-                was_refused |= failures.iter().any(|(_, failure)| failure.is_for_now());
-                if !was_refused || !pauses.next().await {
-                    return Err(Error::of_read(&failures));
+                was_refused |= failures.iter().any(|(_, failure)| failure.is_transient_rejection());
+                if !was_refused || !backoff.next().await {
+                    return Err(Error::from_read(&failures));
                 }
             }
         };
@@ -356,7 +356,7 @@ impl Client {
 
     /// Asks one endpoint after another, until one responds, and returns its position, too. For requests that cause work, so
     /// that no two nodes do it at once.
-    async fn once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
+    async fn call_once<A>(&self, call: Call<A>, message: &impl Message) -> Result<(usize, A), Error> {
         let (deadline, message) = (self.deadline(), Bytes::from(message.encode_to_vec()));
         let mut failures = Vec::new();
         let mut asked = Vec::new();
@@ -375,16 +375,16 @@ impl Client {
             match self.ask(at, call, message.clone(), deadline).await {
                 Ok(answer) => return Ok((at, answer)),
                 Err(failure) => {
-                    let goes_on = failure.another_may_serve();
+                    let should_continue = failure.another_may_serve();
                     failures.push((self.endpoints[at].address(), failure));
-                    if !goes_on || deadline <= Instant::now() {
+                    if !should_continue || deadline <= Instant::now() {
                         break;
                     }
-                    self.leave(at);
+                    self.fail_over(at);
                 }
             }
         }
-        Err(Error::of_read(&failures))
+        Err(Error::from_read(&failures))
     }
 
     /// Connects to an endpoint if necessary, and calls it.
@@ -413,7 +413,7 @@ impl Client {
         message: Bytes,
         deadline: Instant,
     ) -> Result<A, Failure> {
-        let patience = deadline.saturating_duration_since(Instant::now());
+        let attempt_timeout = deadline.saturating_duration_since(Instant::now());
         let called = timeout_at(deadline, call.send(channel, self.request(message, deadline))).await;
         let failure = match called {
             Ok(Ok(answer)) => return Ok(answer),
@@ -423,12 +423,12 @@ impl Client {
                 }
                 return Err(Failure::Status(status));
             }
-            Ok(Err(status)) => Failure::of(status, patience),
-            Err(_) => Failure::Silent(patience),
+            Ok(Err(status)) => Failure::from_status(status, attempt_timeout),
+            Err(_) => Failure::Silent(attempt_timeout),
         };
         // The next call must not wait for this connection again.
-        self.endpoints[at].forget().await;
-        self.leave(at);
+        self.endpoints[at].disconnect().await;
+        self.fail_over(at);
         Err(failure)
     }
 
@@ -449,13 +449,13 @@ impl Client {
         let mut running: FuturesUnordered<BoxFuture<'a, (usize, Result<T, Failure>)>> =
             FuturesUnordered::new();
         let mut tried: Vec<(usize, Option<Failure>)> = Vec::new();
-        let waited_in_vain = loop {
+        let timeout_failure = loop {
             if let Some(at) = untried.next() {
                 tried.push((at, None));
                 running.push(attempt(at).map(move |outcome| (at, outcome)).boxed());
             }
             let (left, now) = (untried.clone().count() as u32, Instant::now());
-            let share = deadline.saturating_duration_since(now) / (left + 2);
+            let time_slice = deadline.saturating_duration_since(now) / (left + 2);
             tokio::select! {
                 biased;
                 Some((at, outcome)) = running.next() => match outcome {
@@ -464,11 +464,11 @@ impl Client {
                         return Ok((at, done));
                     }
                     Err(failure) => {
-                        let goes_on = failure.another_may_serve();
+                        let should_continue = failure.another_may_serve();
                         if let Some((_, outcome)) = tried.iter_mut().find(|(tried, _)| *tried == at) {
                             *outcome = Some(failure);
                         }
-                        if !goes_on || (left == 0 && running.is_empty()) {
+                        if !should_continue || (left == 0 && running.is_empty()) {
                             break None;
                         }
                         if left > 0 && deadline <= Instant::now() {
@@ -477,12 +477,12 @@ impl Client {
                     }
                 },
                 () = sleep_until(deadline) => break Some(Failure::Silent(self.command_timeout)),
-                () = sleep_until(now + SLOW_AFTER.min(share)), if left > 0 => {}
+                () = sleep_until(now + SLOW_AFTER.min(time_slice)), if left > 0 => {}
             }
         };
         // If the answer of one endpoint decided the race, leave out those that had not responded yet.
         let named = |(at, failure): (usize, Option<Failure>)| {
-            Some((self.endpoints[at].address(), failure.or_else(|| waited_in_vain.clone())?))
+            Some((self.endpoints[at].address(), failure.or_else(|| timeout_failure.clone())?))
         };
         Err(tried.into_iter().filter_map(named).collect())
     }
@@ -505,7 +505,7 @@ impl Client {
     }
 
     /// Makes the next call begin with the next endpoint, unless another call has switched already.
-    fn leave(&self, at: usize) {
+    fn fail_over(&self, at: usize) {
         let next = (at + 1) % self.endpoints.len();
         // This fails if another call has switched already.
         let _ = self.in_use.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
@@ -514,18 +514,18 @@ impl Client {
 
 /// The pauses between the attempts of one call, each twice as long as the one before.
 #[derive(Debug)]
-struct Pauses {
+struct Backoff {
     next: Duration,
     deadline: Instant,
     /// How long an attempt must have at least.
     attempt: Duration,
 }
 
-impl Pauses {
+impl Backoff {
     fn new(deadline: Instant) -> Self {
         // A node answers up to a fifth of the time before its end. An attempt after that would only hide what it said.
         let attempt = deadline.saturating_duration_since(Instant::now()) / 5;
-        Self { next: PAUSES.0, deadline, attempt: attempt.min(SLOW_AFTER) }
+        Self { next: BACKOFF_RANGE.0, deadline, attempt: attempt.min(SLOW_AFTER) }
     }
 
     /// Whether there is time for another pause and an attempt after it.
@@ -538,7 +538,7 @@ impl Pauses {
         let has_time = self.has_time();
         if has_time {
             tokio::time::sleep(self.next).await;
-            self.next = (2 * self.next).min(PAUSES.1);
+            self.next = (2 * self.next).min(BACKOFF_RANGE.1);
         }
         has_time
     }
@@ -558,7 +558,7 @@ impl Chunks {
     pub async fn next(&mut self) -> Result<Option<v1::BackupChunk>, Error> {
         match timeout(CHUNK_WITHIN, next_message(&mut self.stream)).await {
             Ok(Ok(chunk)) => Ok(chunk),
-            Ok(Err(status)) => Err(Error::Failed(wording::of_status(&status).into())),
+            Ok(Err(status)) => Err(Error::Failed(wording::status_message(&status).into())),
             Err(_) => {
                 let seconds = CHUNK_WITHIN.as_secs();
                 Err(Error::Failed(format!("nothing more of the backup arrived within {seconds} s").into()))
@@ -601,10 +601,10 @@ mod tests {
 
     #[test]
     fn a_request_is_not_sent_again_if_no_node_could_answer_it_in_time() {
-        let mut pauses = Pauses::new(Instant::now() + Duration::from_secs(60));
-        assert!(pauses.has_time());
+        let mut backoff = Backoff::new(Instant::now() + Duration::from_secs(60));
+        assert!(backoff.has_time());
         // So much is left when a node has waited for a leader in vain.
-        pauses.deadline = Instant::now() + Duration::from_millis(250);
-        assert!(!pauses.has_time());
+        backoff.deadline = Instant::now() + Duration::from_millis(250);
+        assert!(!backoff.has_time());
     }
 }

@@ -91,7 +91,7 @@ impl Client {
                 return Err(error);
             }
         };
-        let (tell, is_deleted) = watch::channel(false);
+        let (deleted_tx, is_deleted) = watch::channel(false);
         let (client, its_key, id) = (self.keeper(), key.clone(), lease.id());
         let keep_alives = lease.keep_alives();
         let watching = Keeper(tokio::spawn(async move {
@@ -102,7 +102,7 @@ impl Client {
                 // In a task that outlives the lock, which its holder drops now. If that fails, the lease ends by itself.
                 tokio::spawn(async move { drop(client.revoke_drawn(id).await) });
             }
-            tell.send_replace(true);
+            deleted_tx.send_replace(true);
         }));
         Ok(Lock { lease, name: name.to_owned(), key, revision, ttl, is_deleted, watching })
     }
@@ -249,7 +249,7 @@ impl Lock {
             };
             let (header, line) = match client.candidates(&self.name, last_two).await {
                 // The lease says how long to wait for a node.
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_transient() => {
                     sleep(RETRY).await;
                     continue;
                 }
@@ -283,7 +283,7 @@ impl Lock {
                     Ok(Ok(response)) if !response.restart && keeps(&response, before.lease) => {}
                     Ok(Ok(_)) | Err(_) => break,
                     // The lease says how long to wait for a node. What has changed until then is in the list.
-                    Ok(Err(error)) if error.may_pass() => {
+                    Ok(Err(error)) if error.is_transient() => {
                         sleep(RETRY).await;
                         break;
                     }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Streaming;
 
 use super::call::{Call, next_message};
-use super::{Client, Error, Pauses, v1};
+use super::{Backoff, Client, Error, v1};
 
 /// A node that has not even told its progress for this long is lost: it does so every ten seconds.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -70,24 +70,24 @@ impl Watch {
                     return Ok(response);
                 }
                 // The connection may be dead, or full of what other watches have not read.
-                Err(_) => self.client.endpoints[at].forget().await,
+                Err(_) => self.client.endpoints[at].disconnect().await,
                 Ok(Ok(None)) => {}
                 Ok(Err(status)) => {
-                    if let Some(error) = Error::of_watch(&status) {
+                    if let Some(error) = Error::from_watch(&status) {
                         return Err(error);
                     }
                 }
             }
             // The next endpoint serves it from here on.
             self.stream = None;
-            self.client.leave(at);
+            self.client.fail_over(at);
         }
     }
 
     /// Another cluster has taken the position for one of its own. Asks for all that is there instead.
     fn start_over(&mut self) -> Result<(), Error> {
         self.stream = None;
-        if self.request.no_net {
+        if self.request.no_coalesce {
             return Err(Error::Invalid(
                 "the changes are gone: another cluster is at these endpoints now".into(),
             ));
@@ -101,10 +101,10 @@ impl Watch {
 
 /// Asks one endpoint after another, until one serves the watch or the time is over.
 async fn connect(client: &Client, request: &v1::WatchRequest) -> Result<(usize, Streaming<Bytes>), Error> {
-    let mut pauses = Pauses::new(Instant::now() + client.command_timeout);
+    let mut backoff = Backoff::new(Instant::now() + client.command_timeout);
     loop {
-        match client.once(Call::streaming("/lograft.v1.Kv/Watch"), request).await {
-            Err(Error::BadConnection(_) | Error::Failed(_)) if pauses.next().await => {}
+        match client.call_once(Call::streaming("/lograft.v1.Kv/Watch"), request).await {
+            Err(Error::BadConnection(_) | Error::Failed(_)) if backoff.next().await => {}
             answer => return answer,
         }
     }

@@ -11,13 +11,13 @@ use tokio::time::Instant;
 
 use super::call::{Call, cluster_of, decode, header_of};
 use super::error::Failure;
-use super::{Cause, Client, Error, Pauses, v1};
-use lograft_net::wording::in_words;
+use super::{Backoff, Cause, Client, Error, v1};
+use lograft_net::wording::format_rounded;
 
 /// How long the first attempt of a write may take if it can be sent again. Each further one may take twice as long.
 ///
 /// 1 s: an election takes less, so nodes that are just busy do not get everything twice.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A request that changes something.
 pub(super) trait Write: Send {
@@ -158,7 +158,7 @@ impl Client {
         let encoded = self.write_encoded(Call::unary(method), &mut message).await?;
         let revision = header_of(&encoded).map_or(0, |header| header.revision);
         let answer = written(encoded)?;
-        self.heard.fetch_max(revision, Ordering::Relaxed);
+        self.seen_revision.fetch_max(revision, Ordering::Relaxed);
         Ok(answer)
     }
 
@@ -184,7 +184,7 @@ impl Client {
             let (at, channel) = match self.race(deadline, &[], connect).await {
                 Ok(connected) => connected,
                 // The node that refused it may be restarting, and so may the one that did not respond.
-                Err(_) if attempts.was_sent() && attempts.pauses.next().await => continue,
+                Err(_) if attempts.was_sent() && attempts.backoff.next().await => continue,
                 Err(failures) => return Err(attempts.into_error(&failures)),
             };
             let address = self.endpoints[at].address();
@@ -197,8 +197,8 @@ impl Client {
                 Err(failure @ Failure::NotConnected(_)) => unsent.push((address, failure)),
                 Err(failure) => {
                     attempts.record(address, &failure)?;
-                    self.leave(at);
-                    attempts.pauses.next().await;
+                    self.fail_over(at);
+                    attempts.backoff.next().await;
                 }
             }
         }
@@ -215,16 +215,16 @@ struct Attempts<'a> {
     /// This client has chosen its id, not the caller.
     is_marked_here: bool,
     /// The newest revision that this client knew before the first attempt.
-    heard: u64,
+    seen_revision: u64,
     begun: Instant,
-    pauses: Pauses,
+    backoff: Backoff,
     /// How long the next attempt may take, if another one can follow.
-    patience: Duration,
+    attempt_timeout: Duration,
     /// The error of the last attempt that was refused for now.
     refusal: Option<Error>,
     /// The error of the last attempt that may have been applied.
     unknown: Option<Error>,
-    tell: fn(&str),
+    log_retry: fn(&str),
 }
 
 impl<'a> Attempts<'a> {
@@ -242,13 +242,13 @@ impl<'a> Attempts<'a> {
             message,
             is_repeatable,
             is_marked_here,
-            heard: client.heard.load(Ordering::Relaxed),
+            seen_revision: client.seen_revision.load(Ordering::Relaxed),
             begun: Instant::now(),
-            pauses: Pauses::new(deadline),
-            patience: FIRST_PATIENCE,
+            backoff: Backoff::new(deadline),
+            attempt_timeout: FIRST_ATTEMPT_TIMEOUT,
             refusal: None,
             unknown: None,
-            tell: client.tell,
+            log_retry: client.log_retry,
         }
     }
 
@@ -258,26 +258,26 @@ impl<'a> Attempts<'a> {
 
     /// When the next attempt is given up.
     fn next_deadline(&self) -> Instant {
-        let deadline = self.pauses.deadline;
-        if self.is_repeatable { deadline.min(Instant::now() + self.patience) } else { deadline }
+        let deadline = self.backoff.deadline;
+        if self.is_repeatable { deadline.min(Instant::now() + self.attempt_timeout) } else { deadline }
     }
 
     /// Records an attempt that was sent and failed. Returns the error of the write if no other attempt may follow.
     fn record(&mut self, address: &str, failure: &Failure) -> Result<(), Error> {
-        let has_time = self.pauses.has_time();
-        match Error::of_write(address, failure) {
+        let has_time = self.backoff.has_time();
+        match Error::from_write(address, failure) {
             // It was not applied, and never will be.
-            error if failure.is_for_now() && has_time => self.refusal = Some(error),
+            error if failure.is_transient_rejection() && has_time => self.refusal = Some(error),
             // The cluster will recognize it if it was applied.
             Error::UnknownOutcome(why) if self.is_repeatable && !failure.is_final() && has_time => {
                 // Only what comes again can be too old. What this client has heard may be: it may have been idle.
                 if let Some((_, issued)) = self.message.mark().filter(|_| self.is_marked_here) {
-                    *issued = self.heard;
+                    *issued = self.seen_revision;
                 }
-                (self.tell)(&format!("{why}: sending it again"));
+                (self.log_retry)(&format!("{why}: sending it again"));
                 self.unknown = Some(Error::UnknownOutcome(why));
                 self.message.renew();
-                self.patience *= 2;
+                self.attempt_timeout *= 2;
             }
             // That says nothing about the attempts before this one.
             Error::Failed(_) | Error::Denied(_) | Error::Invalid(_)
@@ -287,7 +287,7 @@ impl<'a> Attempts<'a> {
             }
             // The node tells only how long it had for this attempt.
             Error::Failed(why) if self.refusal.is_some() => {
-                let all = in_words(self.begun.elapsed());
+                let all = format_rounded(self.begun.elapsed());
                 return Err(Error::Failed(Cause {
                     message: format!("{why} (the last of several attempts in {all})"),
                     ..why
@@ -302,7 +302,7 @@ impl<'a> Attempts<'a> {
     fn into_error(self, unsent: &[(&str, Failure)]) -> Error {
         // If no time was left to connect again, the refusal says what happened.
         let refusal = self.refusal.filter(|_| unsent.is_empty());
-        self.unknown.or(refusal).unwrap_or_else(|| Error::of_unsent_write(unsent))
+        self.unknown.or(refusal).unwrap_or_else(|| Error::from_unsent_write(unsent))
     }
 }
 

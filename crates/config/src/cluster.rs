@@ -1,6 +1,6 @@
 //! `--initial-cluster`: who the first members are, and whether this node's other settings agree.
 
-use lograft_types::{advertised, check_name};
+use lograft_types::{check_name, parse_advertised_url};
 use std::collections::BTreeMap;
 
 use super::HttpUrl;
@@ -21,7 +21,7 @@ pub(super) fn initial_cluster(layers: &Layers) -> Result<Option<InitialCluster>,
             return Err(bad(format!("{item:?} is not NAME=URL: write n1=http://10.0.0.1:2380,n2=…")));
         };
         check_name(name).map_err(bad)?;
-        let url = advertised(url).map_err(bad)?;
+        let url = parse_advertised_url(url).map_err(bad)?;
         if let Some((other, _)) = members.iter().find(|(_, known)| **known == url) {
             return Err(bad(format!(
                 "{other} and {name} have the same URL {url}: each member needs its own"
@@ -49,7 +49,7 @@ pub(super) fn peer_url(
             return Err(layers.invalid(ADVERTISE_PEER, "a node has one peer URL: give just one"));
         }
         Some(given) => {
-            let url = advertised(&given.text);
+            let url = parse_advertised_url(&given.text);
             Some(url.map_err(|message| layers.invalid(ADVERTISE_PEER, message))?)
         }
         None => None,

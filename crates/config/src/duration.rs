@@ -13,7 +13,7 @@ pub fn parse_duration(text: &str, range: RangeInclusive<Duration>) -> Result<Dur
     let fits =
         |duration: &Duration| range.contains(duration) && duration.subsec_nanos().is_multiple_of(1_000_000);
     humantime::parse_duration(text).ok().filter(fits).ok_or_else(|| {
-        let (least, most) = (format_duration(*range.start()), format_duration(*range.end()));
-        format!("{text:?} is not a duration from {least} to {most} in whole milliseconds: write 100ms or 5s")
+        let (min, max) = (format_duration(*range.start()), format_duration(*range.end()));
+        format!("{text:?} is not a duration from {min} to {max} in whole milliseconds: write 100ms or 5s")
     })
 }

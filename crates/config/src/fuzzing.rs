@@ -38,34 +38,34 @@ pub fn config(bytes: &[u8]) -> &'static str {
     }
     let env = |name: &str| -> Option<OsString> { env.get(name).cloned() };
     match Layers::merge(&flags, &env, file.map(|text| (Path::new(FILE), text))) {
-        Ok(layers) => judge(&layers),
+        Ok(layers) => check_layers(&layers),
         Err(error) => {
-            one_line(&error);
+            assert_one_line(&error);
             "no layers"
         }
     }
 }
 
-fn one_line(error: &ConfigError) {
-    let said = error.to_string();
-    assert!(!said.contains('\n'), "one line: {said:?}");
+fn assert_one_line(error: &ConfigError) {
+    let message = error.to_string();
+    assert!(!message.contains('\n'), "one line: {message:?}");
 }
 
 /// Checks what must hold for merged settings.
-fn judge(layers: &Layers) -> &'static str {
+fn check_layers(layers: &Layers) -> &'static str {
     let configured = ServerConfig::from_layers(layers);
     let again = read_back(layers, configured.as_ref().ok());
     let config = match configured {
         Ok(config) => config,
         Err(error) => {
-            one_line(&error);
+            assert_one_line(&error);
             return "refused";
         }
     };
     let printed = ServerConfig::from_layers(&again).expect("what is printed is taken");
     assert_eq!((printed.limits, printed.timings), (config.limits, config.timings));
     assert_eq!(printed.peer_url, config.peer_url);
-    keeps_its_promises(&config);
+    assert_invariants(&config);
     "configured"
 }
 
@@ -75,19 +75,20 @@ pub(super) fn read_back(layers: &Layers, config: Option<&ServerConfig>) -> Layer
     let again = Layers::merge(&[], &|_| None, Some((Path::new(FILE), &text)));
     let again = again.unwrap_or_else(|error| panic!("what is printed can be read: {error}\n{text}"));
     for setting in SETTINGS {
-        let (said, found) = (layers.given(setting.name), again.given(setting.name));
-        let Some((said, found)) = said.zip(found) else {
-            assert!(said.is_none(), "{} is lost", setting.name);
+        let (original, found) = (layers.given(setting.name), again.given(setting.name));
+        let Some((original, found)) = original.zip(found) else {
+            assert!(original.is_none(), "{} is lost", setting.name);
             continue;
         };
-        let (said, found) = (tidy(setting.kind, &said.text), tidy(setting.kind, &found.text));
-        assert_eq!(found, said, "{}", setting.name);
+        let (original, found) =
+            (normalize(setting.kind, &original.text), normalize(setting.kind, &found.text));
+        assert_eq!(found, original, "{}", setting.name);
     }
     again
 }
 
 /// A value without what printing may change: spaces around the items of a list, leading zeros of a number.
-fn tidy(kind: Kind, text: &str) -> Vec<String> {
+fn normalize(kind: Kind, text: &str) -> Vec<String> {
     match kind {
         Kind::Switch => vec![text.to_owned()],
         Kind::List => text.split(',').map(|item| item.trim().to_owned()).collect(),
@@ -107,7 +108,7 @@ fn tidy(kind: Kind, text: &str) -> Vec<String> {
 
 /// A request fits into the queue of waiting requests, and entries fit into the messages between peers: the receiver
 /// would refuse a larger message, and the sender would repeat it forever.
-pub(super) fn fits(limits: &Limits) {
+pub(super) fn assert_limits_fit(limits: &Limits) {
     let set = limits.max_key_bytes + limits.max_value_bytes;
     assert!(set <= limits.max_request_bytes && set <= limits.max_pending_bytes);
     assert!(limits.min_segment_bytes <= limits.max_segment_bytes);
@@ -119,7 +120,7 @@ pub(super) fn fits(limits: &Limits) {
 }
 
 /// Checks the invariants of [`ServerConfig`], and the identity that follows from it.
-fn keeps_its_promises(config: &ServerConfig) {
+fn assert_invariants(config: &ServerConfig) {
     assert!(config.timings.election_timeout_ms >= 5 * config.timings.heartbeat_interval_ms);
     for urls in [&config.listen_client_urls, &config.listen_peer_urls, &config.advertise_client_urls] {
         assert!(!urls.is_empty());
@@ -135,20 +136,20 @@ fn keeps_its_promises(config: &ServerConfig) {
             .all(|url| url.socket_addr().is_some())
     );
     assert!(!config.peer_url.is_unspecified());
-    fits(&config.limits);
-    match config.found(7) {
-        Ok(founded) => {
-            assert!(founded.members.iter().any(|member| member.id == founded.identity.node));
+    assert_limits_fit(&config.limits);
+    match config.bootstrap_identity(7) {
+        Ok(bootstrapped) => {
+            assert!(bootstrapped.members.iter().any(|member| member.id == bootstrapped.identity.node));
             let existing = StoredIdentity {
-                identity: founded.identity,
+                identity: bootstrapped.identity,
                 name: &config.name,
                 cluster_token: Some(config.cluster_token()),
                 is_first: true,
-                members: &founded.members,
+                members: &bootstrapped.members,
             };
             assert_eq!(config.reconcile(&existing).expect("the directory is its own"), None);
         }
-        Err(error) => one_line(&error),
+        Err(error) => assert_one_line(&error),
     }
 }
 

@@ -8,7 +8,7 @@
 
 use twox_hash::XxHash3_64;
 
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{ClusterId, Identity, Member, NodeId};
 
 use super::cluster::InitialCluster;
@@ -45,12 +45,12 @@ impl ServerConfig {
     ///
     /// # Errors
     /// If the members' names contradict each other.
-    pub fn found(&self, random: u64) -> Result<NewIdentity, ConfigError> {
-        self.founded(None, random)
+    pub fn bootstrap_identity(&self, random: u64) -> Result<NewIdentity, ConfigError> {
+        self.new_identity(None, random)
     }
 
     /// Whether the node may found a cluster together with the initial members. Otherwise it only joins one.
-    pub fn may_found(&self) -> bool {
+    pub fn may_bootstrap(&self) -> bool {
         !self.join_existing
     }
 
@@ -63,15 +63,15 @@ impl ServerConfig {
 
     /// The identity of a data directory for a new cluster that begins with this backup. All members with the same
     /// settings and the same backup get the same cluster id, which no other cluster has: nodes that did not restore it
-    /// cannot join. `random`: as for [`Self::found`].
+    /// cannot join. `random`: as for [`Self::bootstrap_identity`].
     ///
     /// # Errors
     /// If the members' names contradict each other.
     pub fn restored(&self, backup: SnapshotId, random: u64) -> Result<NewIdentity, ConfigError> {
-        self.founded(Some(backup), random)
+        self.new_identity(Some(backup), random)
     }
 
-    fn founded(&self, backup: Option<SnapshotId>, random: u64) -> Result<NewIdentity, ConfigError> {
+    fn new_identity(&self, backup: Option<SnapshotId>, random: u64) -> Result<NewIdentity, ConfigError> {
         let cluster = match &self.initial_cluster {
             Some(initial) if !self.others().is_empty() => self.cluster_id(initial, backup),
             _ => ClusterId::new(random.max(1)),

@@ -14,7 +14,7 @@
 //!
 //! # The way through this crate
 //! [`SETTINGS`] is the table; [`Layers`] merges; [`ServerConfig::from_layers`] checks each value and how they relate;
-//! [`ServerConfig::found`] makes the identity of a new data directory; [`ServerConfig::reconcile`] compares with the
+//! [`ServerConfig::bootstrap_identity`] makes the identity of a new data directory; [`ServerConfig::reconcile`] compares with the
 //! identity that a directory already has.
 //!
 //! # Caveats

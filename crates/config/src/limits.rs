@@ -17,7 +17,7 @@ const LONGEST_LEASE: Duration = Duration::from_secs(9_000_000_000);
 /// Reads the limits and checks how they relate.
 pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
     let defaults = Limits::default();
-    let bytes = |name, least: usize, most: usize| layers.number(name, least as u64, most as u64);
+    let bytes = |name, min: usize, max: usize| layers.number(name, min as u64, max as u64);
     let max_segment_bytes: u64 = layers.number("max-segment-bytes", SMALLEST_SEGMENT, GIB as u64)?;
     if !max_segment_bytes.is_power_of_two() {
         let next = max_segment_bytes.next_power_of_two();
@@ -39,9 +39,9 @@ pub(super) fn from_layers(layers: &Layers) -> Result<Limits, ConfigError> {
         ..defaults
     };
     let set = limits.max_key_bytes + limits.max_value_bytes;
-    holds("max-request-bytes", limits.max_request_bytes, set)?;
+    check_set_fits("max-request-bytes", limits.max_request_bytes, set)?;
     // Pending bytes are counted in whole KiB.
-    holds("max-pending-bytes", limits.max_pending_bytes / KIB * KIB, set)?;
+    check_set_fits("max-pending-bytes", limits.max_pending_bytes / KIB * KIB, set)?;
     Ok(limits)
 }
 
@@ -55,7 +55,7 @@ pub(super) fn max_connections(layers: &Layers) -> Result<Option<usize>, ConfigEr
 }
 
 /// Checks that a Set of the longest key and value fits into a limit.
-fn holds(limit: &str, limit_bytes: usize, set_bytes: usize) -> Result<(), ConfigError> {
+fn check_set_fits(limit: &str, limit_bytes: usize, set_bytes: usize) -> Result<(), ConfigError> {
     if set_bytes <= limit_bytes {
         return Ok(());
     }

@@ -13,7 +13,7 @@ use super::error::ConfigError;
 use super::layers::Layers;
 use super::limits;
 use super::settings::SETTINGS;
-use lograft_types::{advertised, check_name};
+use lograft_types::{check_name, parse_advertised_url};
 
 /// Everything a node needs to know before it starts, checked.
 ///
@@ -59,7 +59,7 @@ pub struct ServerConfig {
     /// Refuse what cannot be noted there.
     pub audit_log_required: bool,
     /// Stop checking rights in the whole cluster.
-    pub disable_rights: bool,
+    pub disable_auth: bool,
     /// Limits.
     pub limits: Limits,
     /// How many connections clients may have. `None`: derived from the limit on file descriptors.
@@ -188,8 +188,8 @@ impl ServerConfig {
         let peer_url = peer_url(layers, &name, &listen_peer_urls, initial_cluster.as_ref())?;
         same_scheme("--listen-peer-urls", &listen_peer_urls, std::slice::from_ref(&peer_url))?;
         let members = initial_cluster.iter().flat_map(InitialCluster::values);
-        let spoken = listen_peer_urls.iter().chain(members).filter(|_| will_serve);
-        let peer_tls = peer_tls(layers, spoken)?;
+        let peer_urls = listen_peer_urls.iter().chain(members).filter(|_| will_serve);
+        let peer_tls = peer_tls(layers, peer_urls)?;
         let initial_given = SETTINGS.iter().map(|setting| setting.name);
         let initial_given = initial_given
             .filter(|name| name.starts_with("initial-") && layers.given(name).is_some())
@@ -214,7 +214,7 @@ impl ServerConfig {
             otlp_endpoint: otlp_endpoint(layers)?,
             audit_log: file(layers, "audit-log"),
             audit_log_required: audit_log_required(layers)?,
-            disable_rights: layers.is_on("disable-rights")?,
+            disable_auth: layers.is_on("disable-auth")?,
             limits: limits::from_layers(layers)?,
             max_connections: limits::max_connections(layers)?,
             client_threads: None,
@@ -241,8 +241,8 @@ fn one_of<T: Copy>(layers: &Layers, name: &'static str, choices: &[(&str, T)]) -
     let text = layers.text(name);
     let found = choices.iter().find(|(word, _)| *word == text);
     found.map(|(_, choice)| *choice).ok_or_else(|| {
-        let words = choices.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
-        layers.invalid(name, format!("{text:?} is not one of {words}"))
+        let names = choices.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+        layers.invalid(name, format!("{text:?} is not one of {names}"))
     })
 }
 
@@ -268,8 +268,8 @@ fn no_shared_address(ports: [(&str, &[HttpUrl]); 3]) -> Result<(), ConfigError> 
         let same_port = one.port() == other.port() && one.port() != 0;
         same_port && (one.host() == other.host() || one.is_unspecified() || other.is_unspecified())
     };
-    for (place, (flag, urls)) in ports.iter().enumerate() {
-        for (other_flag, others) in &ports[place + 1..] {
+    for (index, (flag, urls)) in ports.iter().enumerate() {
+        for (other_flag, others) in &ports[index + 1..] {
             let shared = urls.iter().find(|url| others.iter().any(|other| clash(url, other)));
             if let Some(url) = shared {
                 let port = url.port();
@@ -286,7 +286,7 @@ fn no_shared_address(ports: [(&str, &[HttpUrl]); 3]) -> Result<(), ConfigError> 
 fn advertise_client_urls(layers: &Layers, listen: &[HttpUrl]) -> Result<Vec<HttpUrl>, ConfigError> {
     const NAME: &str = "advertise-client-urls";
     if let Some(given) = layers.given(NAME) {
-        let urls = given.text.split(',').map(advertised);
+        let urls = given.text.split(',').map(parse_advertised_url);
         return urls.collect::<Result<_, _>>().map_err(|message| layers.invalid(NAME, message));
     }
     if let Some(url) = listen.iter().find(|url| url.is_unspecified()) {
@@ -318,20 +318,20 @@ fn client_tls<'a>(
     mut listen: impl Iterator<Item = &'a HttpUrl>,
 ) -> Result<Option<PortTls>, ConfigError> {
     let trusted_ca = file(layers, "trusted-ca-file");
-    let asks_clients = layers.is_on("client-cert-auth")?;
-    let speaks_tls = listen.any(HttpUrl::is_tls);
+    let requires_client_cert = layers.is_on("client-cert-auth")?;
+    let uses_tls = listen.any(HttpUrl::is_tls);
     let wrong = match (file(layers, "cert-file"), file(layers, "key-file")) {
-        (Some(_), Some(_)) if !speaks_tls => {
+        (Some(_), Some(_)) if !uses_tls => {
             "--cert-file is given, but --listen-client-urls and --listen-metrics-urls have no https:// URL: write https://HOST:PORT there"
         }
-        (Some(_), Some(_)) if asks_clients && trusted_ca.is_none() => {
+        (Some(_), Some(_)) if requires_client_cert && trusted_ca.is_none() => {
             "--client-cert-auth needs --trusted-ca-file: the authorities whose certificates count"
         }
         (Some(cert), Some(key)) => return Ok(Some(PortTls { cert, key, trusted_ca })),
-        (None, None) if speaks_tls => {
+        (None, None) if uses_tls => {
             "a URL in --listen-client-urls or --listen-metrics-urls is https://, and TLS needs a certificate: give --cert-file and --key-file"
         }
-        (None, None) if trusted_ca.is_some() || asks_clients => {
+        (None, None) if trusted_ca.is_some() || requires_client_cert => {
             "--trusted-ca-file and --client-cert-auth are for TLS: give --cert-file and --key-file, too"
         }
         (None, None) => return Ok(None),

@@ -110,7 +110,7 @@ pub const SETTINGS: &[Setting] = &[
     },
     Setting {
         group: NODE,
-        name: "disable-rights",
+        name: "disable-auth",
         value_name: "BOOL",
         kind: Kind::Switch,
         default: None,

@@ -31,7 +31,7 @@ fn refused(flags: &[(&str, &str)]) -> String {
 }
 
 #[track_caller]
-fn assert_says(line: &str, parts: &[&str]) {
+fn assert_contains(line: &str, parts: &[&str]) {
     for part in parts {
         assert!(line.contains(part), "{line:?} does not say {part:?}");
     }
@@ -53,11 +53,11 @@ fn alone_it_is_a_one_node_cluster_on_the_default_ports() {
     assert_eq!(config.listen_peer_urls[0].to_string(), "http://127.0.0.1:2380");
     assert_eq!(config.limits, Limits::default());
     assert_eq!(config.timings, Timings { heartbeat_interval_ms: 100, election_timeout_ms: 1000 });
-    let founded = config.found(42).unwrap();
-    assert_eq!(founded.identity.cluster, ClusterId::new(42));
-    assert_eq!(founded.members.len(), 1);
-    assert_eq!(founded.members[0].id, founded.identity.node);
-    assert_eq!(founded.members[0].peer_urls, ["http://127.0.0.1:2380"]);
+    let bootstrapped = config.bootstrap_identity(42).unwrap();
+    assert_eq!(bootstrapped.identity.cluster, ClusterId::new(42));
+    assert_eq!(bootstrapped.members.len(), 1);
+    assert_eq!(bootstrapped.members[0].id, bootstrapped.identity.node);
+    assert_eq!(bootstrapped.members[0].peer_urls, ["http://127.0.0.1:2380"]);
 }
 
 #[test]
@@ -90,13 +90,13 @@ fn durations_are_spelled_with_their_unit_wherever_they_stand() {
         flags.iter().map(|(name, value)| (env_name(name), *value)).collect();
     let environment: Vec<(&str, &str)> =
         environment.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-    let places = [merge(&flags, &[], None), merge(&[], &environment, None), merge(&[], &[], Some(file))];
-    for layers in places.map(Result::unwrap) {
+    let sources = [merge(&flags, &[], None), merge(&[], &environment, None), merge(&[], &[], Some(file))];
+    for layers in sources.map(Result::unwrap) {
         let config = ServerConfig::from_layers(&layers).unwrap();
         assert_eq!(config.timings, Timings { heartbeat_interval_ms: 20, election_timeout_ms: 2500 });
         assert_eq!(config.limits.request_timeout_ms, 1500);
         let text = render(&layers, Some(&config));
-        assert_says(&text, &["heartbeat-interval = \"20ms\"  # ", "request-timeout = \"1.5s\"  # "]);
+        assert_contains(&text, &["heartbeat-interval = \"20ms\"  # ", "request-timeout = \"1.5s\"  # "]);
     }
 }
 
@@ -109,17 +109,20 @@ fn a_bare_number_is_milliseconds_where_etcd_has_the_same_flag_and_refused_elsewh
         let config = ServerConfig::from_layers(&layers).unwrap();
         assert_eq!(config.timings, Timings { heartbeat_interval_ms: 20, election_timeout_ms: 200 });
         let text = render(&layers, Some(&config));
-        assert_says(&text, &["heartbeat-interval = \"20ms\"  # ", "election-timeout = \"200ms\"  # "]);
+        assert_contains(&text, &["heartbeat-interval = \"20ms\"  # ", "election-timeout = \"200ms\"  # "]);
     }
-    assert_says(&refused(&[("request-timeout", "5000")]), &["--request-timeout", "5s"]);
+    assert_contains(&refused(&[("request-timeout", "5000")]), &["--request-timeout", "5s"]);
 }
 
 #[test]
 fn what_is_no_duration_within_bounds_is_refused_with_what_to_write() {
     for text in ["", "soon", "5", "-1s", "0s", "2h", "1h 1ms", "1500us", "1e3s", "99999999999999999999y"] {
-        assert_says(&refused(&[("request-timeout", text)]), &["--request-timeout", "from 1ms to 1h", "5s"]);
+        assert_contains(
+            &refused(&[("request-timeout", text)]),
+            &["--request-timeout", "from 1ms to 1h", "5s"],
+        );
     }
-    assert_says(&refused(&[("heartbeat-interval", "5ms")]), &["from 10ms to 10s"]);
+    assert_contains(&refused(&[("heartbeat-interval", "5ms")]), &["from 10ms to 10s"]);
 }
 
 #[test]
@@ -135,17 +138,17 @@ fn the_first_segment_is_a_mebibyte_or_the_largest_where_that_is_smaller() {
 }
 
 #[test]
-fn every_setting_can_be_set_in_each_of_the_three_places() {
+fn every_setting_can_be_set_by_flag_environment_or_file() {
     for setting in SETTINGS {
         let text = setting.default.unwrap_or("http://10.0.0.1:1").to_owned();
         let variable = env_name(setting.name);
         let file = format!("{} = {text:?}", setting.name);
-        let places: [(Layers, Origin); 3] = [
+        let sources: [(Layers, Origin); 3] = [
             (merge(&[(setting.name, &text)], &[], None).unwrap(), Origin::Flag),
             (merge(&[], &[(&variable, &text)], None).unwrap(), Origin::Env(variable.clone())),
             (merge(&[], &[], Some(&file)).unwrap(), Origin::File { path: FILE.into(), line: 1 }),
         ];
-        for (layers, origin) in places {
+        for (layers, origin) in sources {
             let given = layers.given(setting.name).expect(setting.name);
             assert_eq!((&given.text, &given.origin), (&text, &origin));
         }
@@ -165,7 +168,7 @@ fn the_file_takes_arrays_strings_numbers_and_sizes() {
 #[test]
 fn an_unknown_key_is_named_with_its_line() {
     let line = merge(&[], &[], Some("name = \"n1\"\n\nmax-keys-bytes = 1\n")).unwrap_err().to_string();
-    assert_says(&line, &["/etc/lograft.toml:3", "max-keys-bytes", "unknown key"]);
+    assert_contains(&line, &["/etc/lograft.toml:3", "max-keys-bytes", "unknown key"]);
 }
 
 #[test]
@@ -174,7 +177,7 @@ fn a_file_that_is_no_toml_or_has_the_wrong_kind_of_value_is_named_with_its_line(
         [("name = \"n1\"\nname = \"n2\"", 2), ("\n\nx", 3), ("name = true", 1), ("[name]\na = 1", 1)]
     {
         let error = merge(&[], &[], Some(text)).unwrap_err().to_string();
-        assert_says(&error, &[&format!("/etc/lograft.toml:{line}: ")]);
+        assert_contains(&error, &[&format!("/etc/lograft.toml:{line}: ")]);
         assert!(!error.contains('\n'), "one line: {error:?}");
     }
 }
@@ -183,7 +186,7 @@ fn a_file_that_is_no_toml_or_has_the_wrong_kind_of_value_is_named_with_its_line(
 fn a_file_that_is_not_there_is_named() {
     let flags = [("config-file".to_owned(), "/nowhere/lograft.toml".to_owned())];
     let error = Layers::load(&flags, &|_| None).unwrap_err();
-    assert_says(&error.to_string(), &["/nowhere/lograft.toml"]);
+    assert_contains(&error.to_string(), &["/nowhere/lograft.toml"]);
 }
 
 #[test]
@@ -199,15 +202,18 @@ fn the_file_named_by_the_environment_is_read_and_a_flag_names_another() {
 }
 
 #[test]
-fn errors_say_where_the_value_came_from() {
+fn errors_name_the_origin_of_the_value() {
     let layers = merge(&[], &[("LOGRAFT_ELECTION_TIMEOUT", "soon")], None).unwrap();
     let line = ServerConfig::from_layers(&layers).unwrap_err().to_string();
-    assert_says(&line, &["--election-timeout", "LOGRAFT_ELECTION_TIMEOUT", "\"soon\"", "from 50ms to 50s"]);
+    assert_contains(
+        &line,
+        &["--election-timeout", "LOGRAFT_ELECTION_TIMEOUT", "\"soon\"", "from 50ms to 50s"],
+    );
 }
 
 #[test]
 fn bad_urls_are_refused_with_what_to_write() {
-    for (url, says) in [
+    for (url, expected) in [
         ("127.0.0.1:2379", "http://HOST:PORT"),
         ("http://127.0.0.1", "no port"),
         ("http://[::1]", "no port"),
@@ -222,7 +228,7 @@ fn bad_urls_are_refused_with_what_to_write() {
         ("", "http://HOST:PORT"),
         ("http://127.0.0.1:1,http://127.0.0.1:1", "twice"),
     ] {
-        assert_says(&refused(&[("listen-client-urls", url)]), &["--listen-client-urls", says]);
+        assert_contains(&refused(&[("listen-client-urls", url)]), &["--listen-client-urls", expected]);
     }
 }
 
@@ -236,25 +242,25 @@ fn equal_urls_are_spelled_equally() {
         assert_eq!(HttpUrl::parse(written).unwrap().to_string(), shown);
     }
     assert_eq!(HttpUrl::parse_endpoint("localhost:2379").unwrap().to_string(), "http://localhost:2379");
-    assert_says(&HttpUrl::parse_endpoint("localhost:0").unwrap_err(), &["port 0"]);
+    assert_contains(&HttpUrl::parse_endpoint("localhost:0").unwrap_err(), &["port 0"]);
 }
 
 #[test]
-fn nobody_is_told_to_connect_to_everywhere() {
+fn a_wildcard_address_is_never_advertised() {
     for url in ["http://0.0.0.0:2379", "http://[::]:2379", "http://127.0.0.1:0"] {
         for flag in ["advertise-client-urls", "initial-advertise-peer-urls"] {
-            assert_says(&refused(&[(flag, url)]), &[flag, "advertise"]);
+            assert_contains(&refused(&[(flag, url)]), &[flag, "advertise"]);
         }
         let line = refused(&[("listen-client-urls", url)]);
-        assert_says(&line, &["give --advertise-client-urls"]);
+        assert_contains(&line, &["give --advertise-client-urls"]);
         let line = refused(&[("listen-peer-urls", url), ("listen-client-urls", "http://127.0.0.1:1")]);
-        assert_says(&line, &["give --initial-advertise-peer-urls"]);
+        assert_contains(&line, &["give --initial-advertise-peer-urls"]);
     }
-    assert_says(&refused(&[("initial-cluster", "default=http://0.0.0.0:2380")]), &["--initial-cluster"]);
+    assert_contains(&refused(&[("initial-cluster", "default=http://0.0.0.0:2380")]), &["--initial-cluster"]);
 }
 
 #[test]
-fn listening_everywhere_is_fine_when_the_others_are_told_where() {
+fn a_wildcard_listen_address_is_accepted_with_an_advertised_url() {
     let config = config(&[
         ("name", "n1"),
         ("listen-client-urls", "http://0.0.0.0:2379"),
@@ -269,7 +275,7 @@ fn listening_everywhere_is_fine_when_the_others_are_told_where() {
 #[test]
 fn clients_and_peers_cannot_share_a_port() {
     let line = refused(&[("listen-client-urls", "http://127.0.0.1:2380")]);
-    assert_says(&line, &["--listen-client-urls", "--listen-peer-urls", "2380"]);
+    assert_contains(&line, &["--listen-client-urls", "--listen-peer-urls", "2380"]);
     refused(&[
         ("listen-client-urls", "http://0.0.0.0:2380"),
         ("advertise-client-urls", "http://10.0.0.1:2380"),
@@ -281,7 +287,7 @@ fn tls_has_its_files_if_and_only_if_a_url_needs_them() {
     let listen = ("listen-client-urls", "https://127.0.0.1:1");
     let (cert, key) = (("cert-file", "a.crt"), ("key-file", "a.key"));
     let (ca, auth) = (("trusted-ca-file", "ca.crt"), ("client-cert-auth", "true"));
-    for (flags, says) in [
+    for (flags, expected) in [
         (&[listen][..], "give --cert-file and --key-file"),
         (&[listen, cert], "give both"),
         (&[listen, key], "give both"),
@@ -291,7 +297,7 @@ fn tls_has_its_files_if_and_only_if_a_url_needs_them() {
         (&[listen, cert, key, ("client-cert-auth", "yes")], "neither true nor false"),
         (&[listen, cert, key, ("advertise-client-urls", "http://h:1")], "make the schemes equal"),
     ] {
-        assert_says(&refused(flags), &[says]);
+        assert_contains(&refused(flags), &[expected]);
     }
     let config = config(&[listen, cert, key, ca, auth]).unwrap();
     let files = config.client_tls.unwrap();
@@ -300,7 +306,7 @@ fn tls_has_its_files_if_and_only_if_a_url_needs_them() {
 }
 
 #[test]
-fn tls_between_nodes_needs_an_authority_and_may_come_before_a_url_needs_it() {
+fn peer_tls_needs_a_ca_and_may_be_configured_before_a_url_uses_it() {
     let listen = ("listen-peer-urls", "https://127.0.0.1:1");
     let (cert, key) = (("peer-cert-file", "a.crt"), ("peer-key-file", "a.key"));
     let ca = ("peer-trusted-ca-file", "ca.crt");
@@ -308,10 +314,10 @@ fn tls_between_nodes_needs_an_authority_and_may_come_before_a_url_needs_it() {
     for flags in
         [&[listen][..], &[listen, cert, key], &[cert], &[elsewhere], &[("peer-client-cert-auth", "true")]]
     {
-        assert_says(&refused(flags), &["--peer-trusted-ca-file", "give all three"]);
+        assert_contains(&refused(flags), &["--peer-trusted-ca-file", "give all three"]);
     }
     let plain = ("initial-advertise-peer-urls", "http://10.0.0.1:1");
-    assert_says(&refused(&[listen, cert, key, ca, plain]), &["http://10.0.0.1:1", "--listen-peer-urls"]);
+    assert_contains(&refused(&[listen, cert, key, ca, plain]), &["http://10.0.0.1:1", "--listen-peer-urls"]);
     for flags in [&[listen, cert, key, ca][..], &[cert, key, ca], &[elsewhere, cert, key, ca]] {
         assert_eq!(config(flags).unwrap().peer_tls.unwrap().all().count(), 3);
     }
@@ -319,7 +325,7 @@ fn tls_between_nodes_needs_an_authority_and_may_come_before_a_url_needs_it() {
 
 #[test]
 fn member_lists_that_contradict_each_other_are_refused() {
-    for (cluster, says) in [
+    for (cluster, expected) in [
         ("", "NAME=URL"),
         ("n1", "NAME=URL"),
         ("=http://10.0.0.1:1", "is not a name"),
@@ -329,21 +335,24 @@ fn member_lists_that_contradict_each_other_are_refused() {
         ("n2=http://10.0.0.1:1", "--name n1 is not in --initial-cluster"),
         ("n1=http://10.0.0.1:1,", "NAME=URL"),
     ] {
-        assert_says(&refused(&[("name", "n1"), ("initial-cluster", cluster)]), &["initial-cluster", says]);
+        assert_contains(
+            &refused(&[("name", "n1"), ("initial-cluster", cluster)]),
+            &["initial-cluster", expected],
+        );
     }
     let line = refused(&[
         ("name", "n1"),
         ("initial-cluster", THREE),
         ("initial-advertise-peer-urls", "http://10.0.0.9:2380"),
     ]);
-    assert_says(&line, &["http://10.0.0.9:2380", "n1=http://10.0.0.1:2380", "make them equal"]);
+    assert_contains(&line, &["http://10.0.0.9:2380", "n1=http://10.0.0.1:2380", "make them equal"]);
     let two = "http://10.0.0.1:1,http://10.0.0.2:1";
-    assert_says(&refused(&[("initial-advertise-peer-urls", two)]), &["one peer URL"]);
+    assert_contains(&refused(&[("initial-advertise-peer-urls", two)]), &["one peer URL"]);
 }
 
 #[test]
 fn timings_and_words_outside_their_range_are_refused() {
-    assert_says(
+    assert_contains(
         &refused(&[("heartbeat-interval", "300")]),
         &["five times", "at least 1s 500ms", "--election-timeout"],
     );
@@ -360,7 +369,7 @@ fn timings_and_words_outside_their_range_are_refused() {
         ("name", ""),
         ("data-dir", ""),
     ] {
-        assert_says(&refused(&[(flag, value)]), &[flag]);
+        assert_contains(&refused(&[(flag, value)]), &[flag]);
     }
 }
 
@@ -376,13 +385,13 @@ fn limits_that_do_not_fit_each_other_are_refused() {
         ("max-key-bytes", "99999999999999GiB"),
         ("max-pending-requests", "0"),
     ] {
-        assert_says(&refused(&[(flag, value)]), &[flag]);
+        assert_contains(&refused(&[(flag, value)]), &[flag]);
     }
 }
 
 #[test]
 fn pitfall_79_whatever_is_configured_the_peers_messages_hold_each_entry_and_each_batch() {
-    fuzzing::fits(&Limits::default());
+    fuzzing::assert_limits_fit(&Limits::default());
     for (key, value, segment) in
         [("1", "1", "128KiB"), ("1MiB", "16MiB", "64MiB"), ("1MiB", "256MiB", "1GiB")]
     {
@@ -393,15 +402,16 @@ fn pitfall_79_whatever_is_configured_the_peers_messages_hold_each_entry_and_each
             ("max-pending-bytes", "512MiB"),
             ("max-segment-bytes", segment),
         ];
-        fuzzing::fits(&config(&flags).unwrap().limits);
+        fuzzing::assert_limits_fit(&config(&flags).unwrap().limits);
     }
 }
 
 #[test]
-fn members_that_were_told_the_same_agree_on_every_id() {
+fn members_with_the_same_bootstrap_flags_agree_on_every_id() {
     let shuffled = "n3=http://10.0.0.3:2380, n1=http://10.0.0.1:2380/,n2=HTTP://10.0.0.2:2380";
-    let one = three("n1").found(1).unwrap();
-    let other = config(&[("name", "n2"), ("initial-cluster", shuffled)]).unwrap().found(2).unwrap();
+    let one = three("n1").bootstrap_identity(1).unwrap();
+    let other =
+        config(&[("name", "n2"), ("initial-cluster", shuffled)]).unwrap().bootstrap_identity(2).unwrap();
     assert_eq!(one.identity.cluster, other.identity.cluster);
     assert_eq!(one.members, other.members);
     assert_ne!(one.identity.node, other.identity.node);
@@ -411,42 +421,42 @@ fn members_that_were_told_the_same_agree_on_every_id() {
 
 #[test]
 fn ids_never_change_from_version_to_version() {
-    let founded = three("n1").found(0).unwrap();
-    let ids = (founded.identity.cluster.get(), founded.identity.node.get());
+    let bootstrapped = three("n1").bootstrap_identity(0).unwrap();
+    let ids = (bootstrapped.identity.cluster.get(), bootstrapped.identity.node.get());
     assert_eq!(ids, (0x1bde_6fb4_6db2_80d8, 0xd669_7c0c_0eb2_4259));
 }
 
 #[test]
 fn another_token_is_another_cluster() {
     let flags = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-token", "other")];
-    let other = config(&flags).unwrap().found(1).unwrap();
-    assert_ne!(other.identity, three("n1").found(1).unwrap().identity);
+    let other = config(&flags).unwrap().bootstrap_identity(1).unwrap();
+    assert_ne!(other.identity, three("n1").bootstrap_identity(1).unwrap().identity);
 }
 
 #[test]
-fn two_lives_of_a_cluster_that_began_with_one_node_have_different_ids() {
+fn two_bootstraps_of_a_single_node_cluster_get_different_ids() {
     for flags in [&[("name", "n1")][..], &[("name", "n1"), ("initial-cluster", "n1=http://10.0.0.1:2380")]] {
         let alone = config(flags).unwrap();
-        let [one, other] = [1, 2].map(|random| alone.found(random).unwrap().identity);
+        let [one, other] = [1, 2].map(|random| alone.bootstrap_identity(random).unwrap().identity);
         assert_ne!(one.cluster, other.cluster);
     }
 }
 
 #[test]
 fn no_id_is_ever_0() {
-    let founded = config(&[]).unwrap().found(0).unwrap();
-    assert_ne!(founded.identity.cluster, ClusterId::new(0));
-    assert_ne!(founded.identity.node, NodeId::new(0));
+    let bootstrapped = config(&[]).unwrap().bootstrap_identity(0).unwrap();
+    assert_ne!(bootstrapped.identity.cluster, ClusterId::new(0));
+    assert_ne!(bootstrapped.identity.node, NodeId::new(0));
 }
 
 #[test]
-fn a_new_directory_asks_the_others_and_may_found_unless_the_cluster_exists() {
+fn a_new_directory_asks_its_peers_and_may_bootstrap_unless_the_cluster_exists() {
     let others = three("n2").others();
     let names: Vec<_> = others.iter().map(|(name, url)| (&**name, &**url)).collect();
     assert_eq!(names, [("n1", "http://10.0.0.1:2380"), ("n3", "http://10.0.0.3:2380")]);
-    assert!(three("n2").may_found());
+    assert!(three("n2").may_bootstrap());
     let flags = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-state", "existing")];
-    assert!(!config(&flags).unwrap().may_found());
+    assert!(!config(&flags).unwrap().may_bootstrap());
     assert!(config(&[]).unwrap().others().is_empty());
 }
 
@@ -485,7 +495,7 @@ fn bootstrap_flags_that_the_directory_overrides_are_named_in_one_warning() {
     for (first, later, expected) in cases {
         let [bootstrap, restart] =
             [first, later].map(|flags| config(&[&[("name", "n1")], flags].concat()).unwrap());
-        let new = bootstrap.found(1).unwrap();
+        let new = bootstrap.bootstrap_identity(1).unwrap();
         let warning = restart.reconcile(&stored(&bootstrap, &new)).unwrap().unwrap_or_default();
         let named: Vec<_> = warning.split(' ').filter_map(|word| word.strip_prefix("--")).collect();
         assert_eq!(named, expected, "{first:?}, then {later:?}: {warning}");
@@ -495,11 +505,11 @@ fn bootstrap_flags_that_the_directory_overrides_are_named_in_one_warning() {
 #[test]
 fn a_node_that_has_joined_is_warned_only_of_a_changed_token() {
     let alone = config(&[("name", "n1")]).unwrap();
-    let new = alone.found(1).unwrap();
+    let new = alone.bootstrap_identity(1).unwrap();
     let joined = StoredIdentity { is_first: false, cluster_token: None, ..stored(&alone, &new) };
     assert_eq!(three("n1").reconcile(&joined).unwrap(), None);
     let warning = three("n1").reconcile(&StoredIdentity { cluster_token: Some("a"), ..joined }).unwrap();
-    assert_says(&warning.unwrap(), &["--initial-cluster-token", "\"a\""]);
+    assert_contains(&warning.unwrap(), &["--initial-cluster-token", "\"a\""]);
 }
 
 #[test]
@@ -510,18 +520,18 @@ fn only_the_advertise_flag_counts_as_a_given_peer_url() {
 }
 
 #[test]
-fn pitfall_35_a_directory_of_another_node_is_refused_and_another_cluster_is_said() {
+fn pitfall_35_a_directory_of_another_node_is_refused_and_a_cluster_mismatch_warns() {
     let first = three("n1");
-    let new = first.found(1).unwrap();
+    let new = first.bootstrap_identity(1).unwrap();
     let existing = stored(&first, &new);
     let line = three("n2").reconcile(&existing).unwrap_err().to_string();
-    assert_says(&line, &["belongs to node n1", "--data-dir"]);
+    assert_contains(&line, &["belongs to node n1", "--data-dir"]);
     let other = [("name", "n1"), ("initial-cluster", THREE), ("initial-cluster-token", "other")];
     let warning = config(&other).unwrap().reconcile(&existing).unwrap().unwrap();
-    assert_says(&warning, &["overrides the bootstrap flags", "--initial-cluster-token is \"other\""]);
+    assert_contains(&warning, &["overrides the bootstrap flags", "--initial-cluster-token is \"other\""]);
     let identity = Identity { node: NodeId::new(7), ..new.identity };
     let line = first.reconcile(&StoredIdentity { identity, ..existing }).unwrap_err().to_string();
-    assert_says(&line, &["node 7,", "--data-dir"]);
+    assert_contains(&line, &["node 7,", "--data-dir"]);
 }
 
 #[test]
@@ -531,7 +541,7 @@ fn the_printed_configuration_names_origins_and_reads_back_as_the_same() {
             .unwrap();
     let config = ServerConfig::from_layers(&layers).unwrap();
     let text = render(&layers, Some(&config));
-    assert_says(
+    assert_contains(
         &text,
         &[
             "name = \"n1\"  # flag",
@@ -542,15 +552,15 @@ fn the_printed_configuration_names_origins_and_reads_back_as_the_same() {
     );
     let again = ServerConfig::from_layers(&merge(&[], &[], Some(&text)).unwrap()).unwrap();
     assert_eq!(format!("{:?}", again.limits), format!("{:?}", config.limits));
-    assert_eq!(again.found(1).unwrap(), config.found(1).unwrap());
+    assert_eq!(again.bootstrap_identity(1).unwrap(), config.bootstrap_identity(1).unwrap());
 }
 
 #[test]
-fn a_number_that_is_far_too_large_is_printed_as_what_a_file_may_say_and_refused_as_such() {
+fn an_oversized_number_is_printed_as_valid_toml_and_still_refused() {
     for number in ["9223372036854775808", "18446744073709551616", "99999999999999999999999999"] {
         let layers = merge(&[("max-key-bytes", number)], &[], None).unwrap();
         let text = render(&layers, None);
-        assert_says(&text, &[&format!("max-key-bytes = \"{number}\"  # flag")]);
+        assert_contains(&text, &[&format!("max-key-bytes = \"{number}\"  # flag")]);
         text.parse::<toml::Table>().expect("any reader of TOML takes it");
         assert_eq!(merge(&[], &[], Some(&text)).unwrap().text("max-key-bytes"), number);
     }
@@ -561,7 +571,10 @@ fn a_whole_number_in_a_file_that_does_not_fit_is_refused_with_its_bounds() {
     for number in ["-5", "99999999999999999999999999", "0xffffffffffffffffff"] {
         let layers = merge(&[], &[], Some(&format!("\nmax-key-bytes = {number}\n"))).unwrap();
         let line = ServerConfig::from_layers(&layers).unwrap_err().to_string();
-        assert_says(&line, &["--max-key-bytes", "/etc/lograft.toml:2", number, "not a whole number between"]);
+        assert_contains(
+            &line,
+            &["--max-key-bytes", "/etc/lograft.toml:2", number, "not a whole number between"],
+        );
     }
 }
 
@@ -588,7 +601,7 @@ proptest! {
     ) {
         let merged = Layers::merge(&flags, &|_| None, None).unwrap();
         match ServerConfig::from_layers(&merged) {
-            Ok(config) => drop(config.found(7).unwrap()),
+            Ok(config) => drop(config.bootstrap_identity(7).unwrap()),
             Err(error) => prop_assert!(!error.to_string().contains('\n')),
         }
         drop(Layers::merge(&flags, &|_| None, Some((Path::new(FILE), &file))));

@@ -11,10 +11,10 @@ use lograft_net::tls::EXPIRED;
 use lograft_types::HttpUrl;
 
 /// A member that lags by more entries may be too slow, or cut off.
-const FAR_BEHIND: u64 = 10_000;
+const MAX_LAG_ENTRIES: u64 = 10_000;
 
 /// Clocks that differ by more are reported. A node asks the others at the same time, and waits less than a second.
-const FAR_APART: Duration = Duration::from_secs(2);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(2);
 
 /// Advice for members that run but cannot reach each other. Without a leader, `lograft member update` does not work.
 const ADDRESSES_CHANGED: &str = "if their addresses have changed, restart each member with the current peer URLs of all in --initial-cluster";
@@ -37,14 +37,14 @@ impl<'a> Cluster<'a> {
 
     /// How members have answered others, with the name of who asked.
     fn others(&self) -> impl Iterator<Item = (&'a str, &'a v1::OtherMember)> {
-        let of_node = |(_, status): &(&str, &'a v1::StatusResponse)| {
+        let reported_by = |(_, status): &(&str, &'a v1::StatusResponse)| {
             let status: &'a v1::StatusResponse = status;
             status.others.iter().map(|other| (status.name.as_str(), other))
         };
-        self.answers.iter().flat_map(of_node)
+        self.answers.iter().flat_map(reported_by)
     }
 
-    fn status_of(&self, id: u64) -> Option<&'a v1::StatusResponse> {
+    fn member_status(&self, id: u64) -> Option<&'a v1::StatusResponse> {
         self.statuses().find(|status| node_id(status) == id)
     }
 
@@ -64,7 +64,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Where clients reach a member, as far as any node knows.
-    pub(super) fn endpoints_of(&self, id: u64) -> BTreeSet<String> {
+    pub(super) fn member_endpoints(&self, id: u64) -> BTreeSet<String> {
         let known = self.statuses().flat_map(|status| &status.members).filter(|member| member.id == id);
         let urls = known.flat_map(|member| &member.client_urls);
         urls.filter_map(|url| Some(HttpUrl::parse_endpoint(url).ok()?.endpoint())).collect()
@@ -73,13 +73,15 @@ impl<'a> Cluster<'a> {
     /// Which member gives this address to its clients, or has this name.
     pub(super) fn member_at(&self, at: &str) -> Option<&'a v1::Member> {
         let at = HttpUrl::parse_endpoint(at).map_or_else(|_| at.to_owned(), |url| url.endpoint());
-        self.members().iter().find(|member| member.name == at || self.endpoints_of(member.id).contains(&at))
+        self.members()
+            .iter()
+            .find(|member| member.name == at || self.member_endpoints(member.id).contains(&at))
     }
 
     /// The members that do not answer, and nobody knows where clients reach them.
     pub(super) fn without_address(&self) -> Vec<&'a str> {
         let is_hidden = |member: &&'a v1::Member| {
-            self.status_of(member.id).is_none() && self.endpoints_of(member.id).is_empty()
+            self.member_status(member.id).is_none() && self.member_endpoints(member.id).is_empty()
         };
         self.members().iter().filter(is_hidden).map(|member| member.name.as_str()).collect()
     }
@@ -99,8 +101,8 @@ impl<'a> Cluster<'a> {
     /// Whether all members that answer agree who leads, and so does the leader, who has a majority.
     pub(super) fn is_settled(&self) -> bool {
         let Some((leader, _)) = self.leader() else { return false };
-        let leads = self.status_of(leader).is_some_and(|status| status.role == "leader");
-        let mut running = self.members().iter().filter_map(|member| self.status_of(member.id));
+        let leads = self.member_status(leader).is_some_and(|status| status.role == "leader");
+        let mut running = self.members().iter().filter_map(|member| self.member_status(member.id));
         leads && !self.voters().is_lost() && running.all(|status| status.leader_id == leader)
     }
 
@@ -112,32 +114,34 @@ impl<'a> Cluster<'a> {
 
     fn voters_among(&self, counts: impl Fn(&v1::Member) -> bool) -> Voters<'a> {
         let all: Vec<_> = self.members().iter().filter(|member| !member.learner && counts(member)).collect();
-        let is_running = |member: &&v1::Member| self.status_of(member.id).is_some();
+        let is_running = |member: &&v1::Member| self.member_status(member.id).is_some();
         let (running, missing): (Vec<_>, Vec<_>) = all.iter().copied().partition(is_running);
-        let is_down = |member: &&v1::Member| self.silence(member).is_some_and(|silence| silence.is_down());
+        let is_down = |member: &&v1::Member| {
+            self.probe_failure(member).is_some_and(|probe_failure| probe_failure.is_down())
+        };
         let silent = missing.into_iter().filter(is_down).collect();
         Voters { count: all.len(), running, silent }
     }
 
     /// Everything that is found, in the order of the members.
-    pub(super) fn judge(&self) -> Vec<Finding> {
+    pub(super) fn run_checks(&self) -> Vec<Finding> {
         let (members, voters, leader) = (self.members(), self.voters(), self.leader());
-        let mut findings = vec![self.of_leader(&voters, leader)];
+        let mut findings = vec![self.check_leader(&voters, leader)];
         for member in members {
-            match self.status_of(member.id) {
-                Some(status) => findings.extend(self.of_running(member, status, leader)),
-                None => findings.extend(self.of_silent(member, voters.is_lost())),
+            match self.member_status(member.id) {
+                Some(status) => findings.extend(self.check_running(member, status, leader)),
+                None => findings.extend(self.check_unreachable(member, voters.is_lost())),
             }
-            let knows_of_losses = |status: &v1::StatusResponse| {
-                status.members.iter().any(|known| known.id == member.id && known.losses > 0)
+            let reports_data_loss = |status: &v1::StatusResponse| {
+                status.members.iter().any(|known| known.id == member.id && known.data_loss_count > 0)
             };
-            findings.extend(self.of_copy(member));
-            if self.statuses().any(knows_of_losses) {
+            findings.extend(self.check_duplicate_process(member));
+            if self.statuses().any(reports_data_loss) {
                 let name = &member.name;
                 let text = format!(
                     "the disk of {name} has lost data: give it another disk, and `lograft member replace {name}`"
                 );
-                findings.push(Finding::wrong(text).of(name));
+                findings.push(Finding::wrong(text).for_member(name));
             }
         }
         if voters.count > 0 && voters.count % 2 == 0 {
@@ -147,9 +151,9 @@ impl<'a> Cluster<'a> {
                 voters.count - 1
             )));
         }
-        findings.extend(self.of_strangers(leader));
-        findings.extend(self.of_states());
-        findings.extend(self.of_clocks());
+        findings.extend(self.check_non_members(leader));
+        findings.extend(self.check_state_hashes());
+        findings.extend(self.check_clock_skew());
         let versions: BTreeSet<_> = self.statuses().map(|status| status.version.as_str()).collect();
         if versions.len() > 1 {
             let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
@@ -159,14 +163,16 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether writes are served, and by whom.
-    fn of_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
+    fn check_leader(&self, voters: &Voters<'_>, leader: Option<(u64, u64)>) -> Finding {
         let (count, majority, running) = (voters.count, voters.majority(), voters.running.len());
         let silent: Vec<_> = voters.silent.iter().map(|member| member.name.as_str()).collect();
         let silent = silent.join(" or ");
         if voters.is_lost() {
             // Who answers only here may be cut off from others that run.
-            let is_alone =
-                voters.silent.iter().all(|member| matches!(self.silence(member), Some(Silence::There(..))));
+            let is_alone = voters
+                .silent
+                .iter()
+                .all(|member| matches!(self.probe_failure(member), Some(ProbeFailure::ViaPeer(..))));
             let text = match (leader, voters.running.as_slice()) {
                 (Some((leader, _)), _) => format!(
                     "{} leads, but only {running} of {count} voters answered, and {majority} must run: bring back {silent}",
@@ -198,46 +204,46 @@ impl<'a> Cluster<'a> {
                 answering.into_iter().collect::<Vec<_>>().join(" and "),
             ));
         }
-        let of_one = |one: &&v1::Member| {
+        let link_errors = |one: &&v1::Member| {
             let others = voters.running.iter();
             others.filter_map(|other| self.between(&one.name, &other.name)).collect::<Vec<_>>()
         };
         Finding::wrong(format!(
             "there is no leader, although {running} of {count} voters run: they must reach each other at their peer ports; \
              {ADDRESSES_CHANGED}; their logs say more{}",
-            in_brackets(&voters.running.iter().flat_map(of_one).collect::<Vec<_>>())
+            in_brackets(&voters.running.iter().flat_map(link_errors).collect::<Vec<_>>())
         ))
     }
 
     /// Why nobody got an answer from a member; `None` if nobody has asked it.
-    fn silence(&self, member: &v1::Member) -> Option<Silence<'a>> {
+    fn probe_failure(&self, member: &v1::Member) -> Option<ProbeFailure<'a>> {
         let mut failed = self.asked.iter().filter_map(failure);
         let here = failed.find(|(at, _)| self.member_at(at).is_some_and(|found| found.id == member.id));
-        here.map(|(_, error)| Silence::Here(error)).or_else(|| {
+        here.map(|(_, error)| ProbeFailure::Direct(error)).or_else(|| {
             let mut there = self.others();
             let (by, other) =
                 there.find(|(_, other)| other.name == member.name && !other.error.is_empty())?;
-            Some(Silence::There(by, &other.error))
+            Some(ProbeFailure::ViaPeer(by, &other.error))
         })
     }
 
-    fn of_silent(&self, member: &v1::Member, is_lost: bool) -> Option<Finding> {
-        let (silence, name) = (self.silence(member)?, &member.name);
+    fn check_unreachable(&self, member: &v1::Member, is_lost: bool) -> Option<Finding> {
+        let (probe_failure, name) = (self.probe_failure(member)?, &member.name);
         let text = if has_not_run(member) {
             format!(
                 "{name} was added, and has not run yet: start it with the command that `lograft member add` or `replace` \
                  printed, and a new data directory ({})",
-                silence.why()
+                probe_failure.why()
             )
         } else {
             // Without a majority, the members cannot change.
-            silence.told(name, !is_lost)
+            probe_failure.describe(name, !is_lost)
         };
         let text = match self.known_to_leader(member).filter(|_| member.learner) {
             Some((_, lag)) => format!("{text}; it is a learner without a vote, and lags by {lag} entries"),
             None => text,
         };
-        Some(Finding::wrong(text).of(name))
+        Some(Finding::wrong(text).for_member(name))
     }
 
     /// What the leader knows of a member, and by how many entries its log lags.
@@ -248,21 +254,22 @@ impl<'a> Cluster<'a> {
     }
 
     /// A member that runs. `leader`: who leads, and in which term.
-    fn of_running(
+    fn check_running(
         &self,
         member: &v1::Member,
         status: &v1::StatusResponse,
         leader: Option<(u64, u64)>,
     ) -> Vec<Finding> {
-        let mut findings = self.of_reach(member);
-        findings.extend(self.of_level(status).or_else(|| self.of_following(member, status, leader)));
-        findings.extend(Self::of_machine(&member.name, status));
-        findings.extend(self.of_progress(member, status));
-        findings.into_iter().map(|finding| finding.of(&member.name)).collect()
+        let mut findings = self.check_reachability(member);
+        findings
+            .extend(self.check_feature_level(status).or_else(|| self.check_follower(member, status, leader)));
+        findings.extend(Self::check_host(&member.name, status));
+        findings.extend(self.check_progress(member, status));
+        findings.into_iter().map(|finding| finding.for_member(&member.name)).collect()
     }
 
     /// Where a member that runs answers, and where it does not.
-    fn of_reach(&self, member: &v1::Member) -> Vec<Finding> {
+    fn check_reachability(&self, member: &v1::Member) -> Vec<Finding> {
         let name = &member.name;
         let mut findings = Vec::new();
         match self.answers.iter().find(|(_, status)| node_id(status) == member.id) {
@@ -278,7 +285,7 @@ impl<'a> Cluster<'a> {
             }
             let has_expired = error.to_string().contains(EXPIRED);
             let text = if has_expired {
-                Silence::Here(error).told(name, false)
+                ProbeFailure::Direct(error).describe(name, false)
             } else {
                 format!(
                     "{name} runs, but does not answer here at {at} ({error}): is that its address, and does the network let \
@@ -293,7 +300,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// A member that was started with an older version than the cluster needs.
-    fn of_level(&self, status: &v1::StatusResponse) -> Option<Finding> {
+    fn check_feature_level(&self, status: &v1::StatusResponse) -> Option<Finding> {
         let own = status.members.iter().find(|member| member.id == node_id(status))?.feature_level;
         let needed = self.statuses().map(|status| status.feature_level).max()?;
         (own < needed).then(|| {
@@ -306,7 +313,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Whether a member that runs follows the leader.
-    fn of_following(
+    fn check_follower(
         &self,
         member: &v1::Member,
         status: &v1::StatusResponse,
@@ -331,12 +338,12 @@ impl<'a> Cluster<'a> {
                     see(NO_LEADER)
                 )))
             }
-            _ => self.of_address(member),
+            _ => self.check_peer_address(member),
         }
     }
 
     /// What a node says about its own disk and settings.
-    fn of_machine(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
+    fn check_host(name: &str, status: &v1::StatusResponse) -> Vec<Finding> {
         let mut findings = super::write_blockers::findings(name, status);
         for warning in &status.warnings {
             let grade = if warning.contains(EXPIRED) { Grade::Wrong } else { Grade::Warning };
@@ -356,12 +363,12 @@ impl<'a> Cluster<'a> {
     }
 
     /// How far a member that runs lags, and when a learner gets its vote.
-    fn of_progress(&self, member: &v1::Member, status: &v1::StatusResponse) -> Vec<Finding> {
+    fn check_progress(&self, member: &v1::Member, status: &v1::StatusResponse) -> Vec<Finding> {
         let name = &member.name;
         let mut findings = Vec::new();
         let committed = self.statuses().map(|status| status.commit_index).max().unwrap_or_default();
         let lag = committed.max(status.last_index).saturating_sub(status.applied_index);
-        if lag > FAR_BEHIND {
+        if lag > MAX_LAG_ENTRIES {
             findings.push(Finding::warning(format!(
                 "{name} lags by {lag} entries: is its disk, its processor or its network slow?"
             )));
@@ -395,7 +402,7 @@ impl<'a> Cluster<'a> {
 
     /// A member that runs and follows the leader, and is not where the configuration says: others find it only as long as
     /// they remember where else to look.
-    fn of_address(&self, member: &v1::Member) -> Option<Finding> {
+    fn check_peer_address(&self, member: &v1::Member) -> Option<Finding> {
         let name = &member.name;
         let (by, _) = self.others().find(|(_, other)| other.name == *name && !other.error.is_empty())?;
         Some(Finding::warning(format!(
@@ -411,7 +418,7 @@ impl<'a> Cluster<'a> {
         known.flat_map(|member| &member.copy_urls).map(String::as_str).collect()
     }
 
-    fn of_copy(&self, member: &v1::Member) -> Option<Finding> {
+    fn check_duplicate_process(&self, member: &v1::Member) -> Option<Finding> {
         let (name, copies) = (&member.name, self.copy_urls(member.id));
         let copies = copies.into_iter().collect::<Vec<_>>().join(" and ");
         (!copies.is_empty()).then(|| {
@@ -420,19 +427,20 @@ impl<'a> Cluster<'a> {
                  one that serves clients at {copies}: stop that one for good, and delete its directory; but if it has just \
                  started again, ask again in a minute"
             );
-            Finding::wrong(text).of(name)
+            Finding::wrong(text).for_member(name)
         })
     }
 
     /// A cluster that is founded or restored again with the same flags has the same id, but its first members have other data
     /// directories.
-    pub(super) fn of_two_lives(&self) -> Option<Finding> {
-        let founders = |status: &'a v1::StatusResponse| {
+    pub(super) fn check_double_bootstrap(&self) -> Option<Finding> {
+        let initial_members = |status: &'a v1::StatusResponse| {
             status.members.iter().filter(|member| member.pinned && member.added_index == 0)
         };
         let differ = |first, other| {
-            founders(first).any(|known| {
-                founders(other).any(|member| known.id == member.id && known.incarnation != member.incarnation)
+            initial_members(first).any(|known| {
+                initial_members(other)
+                    .any(|member| known.id == member.id && known.incarnation != member.incarnation)
             })
         };
         let (first, other) = self
@@ -449,25 +457,25 @@ impl<'a> Cluster<'a> {
     }
 
     /// Nodes that are missing from the newest configuration: they were removed, or have not heard yet that they were added.
-    fn of_strangers(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
+    fn check_non_members(&self, leader: Option<(u64, u64)>) -> Vec<Finding> {
         let newest = self.newest().map_or(0, |status| status.configuration_index);
         let is_member = |id| self.members().iter().any(|member| member.id == id);
-        let strangers = self.answers.iter().filter(|(_, status)| !is_member(node_id(status)));
-        let findings = strangers.flat_map(|(at, status)| {
+        let non_members = self.answers.iter().filter(|(_, status)| !is_member(node_id(status)));
+        let findings = non_members.flat_map(|(at, status)| {
             let name = status.name.clone();
             if newest > status.configuration_index {
                 let text = format!(
                     "{name} at {at} was removed from the cluster, and still runs: stop it, and take its address from your clients"
                 );
-                return vec![Finding::wrong(text).of(&name)];
+                return vec![Finding::wrong(text).for_member(&name)];
             }
-            self.of_running(&v1::Member { id: node_id(status), name, ..Default::default() }, status, leader)
+            self.check_running(&v1::Member { id: node_id(status), name, ..Default::default() }, status, leader)
         });
         findings.collect()
     }
 
     /// Whoever has applied the same entries must have the same state.
-    fn of_states(&self) -> Vec<Finding> {
+    fn check_state_hashes(&self) -> Vec<Finding> {
         let mut states = BTreeMap::new();
         let mut findings = Vec::new();
         for status in self.statuses() {
@@ -484,14 +492,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Only clocks that one node has looked at together can be compared.
-    fn of_clocks(&self) -> Option<Finding> {
+    fn check_clock_skew(&self) -> Option<Finding> {
         self.answers.iter().find_map(|(_, status)| {
             let others = status.others.iter().filter_map(|other| other.status.as_ref());
             let clocks = || others.clone().chain([*status]).filter(|status| status.clock_ms > 0);
             let late = clocks().min_by_key(|status| status.clock_ms)?;
             let early = clocks().max_by_key(|status| status.clock_ms)?;
             let apart = Duration::from_millis(early.clock_ms - late.clock_ms);
-            (apart > FAR_APART).then(|| {
+            (apart > MAX_CLOCK_SKEW).then(|| {
                 Finding::warning(format!(
                     "the clock of {} is {:?} behind that of {}: certificates and the times in logs depend on it; let NTP set it",
                     late.name,
@@ -524,28 +532,28 @@ impl Voters<'_> {
 
 /// Why there is no status of a node.
 #[derive(Clone, Copy)]
-pub(super) enum Silence<'a> {
+pub(super) enum ProbeFailure<'a> {
     /// It was asked from here.
-    Here(&'a Error),
+    Direct(&'a Error),
     /// The member with this name has asked it, and got this error.
-    There(&'a str, &'a str),
+    ViaPeer(&'a str, &'a str),
 }
 
-impl Silence<'_> {
+impl ProbeFailure<'_> {
     fn why(self) -> String {
         match self {
-            Self::Here(error) => error.to_string(),
-            Self::There(by, error) => format!("{by} says: {error}"),
+            Self::Direct(error) => error.to_string(),
+            Self::ViaPeer(by, error) => format!("{by} says: {error}"),
         }
     }
 
     /// Whether the node may be down. Otherwise it has answered with a refusal.
     fn is_down(self) -> bool {
-        matches!(self, Self::There(..) | Self::Here(Error::BadConnection(_)))
+        matches!(self, Self::ViaPeer(..) | Self::Direct(Error::BadConnection(_)))
     }
 
     /// What to say about the node, and what to do. `is_replaceable`: it is a member that could be replaced.
-    pub(super) fn told(self, who: &str, is_replaceable: bool) -> String {
+    pub(super) fn describe(self, who: &str, is_replaceable: bool) -> String {
         let why = self.why();
         let last = format!("; only if its data directory is lost or damaged, `lograft member replace {who}`");
         let last = if is_replaceable { &last } else { "" };
@@ -555,19 +563,19 @@ impl Silence<'_> {
                  replace its files while it runs{}",
                 see(CERTIFICATE_EXPIRED)
             ),
-            Self::Here(Error::Denied(_)) => {
+            Self::Direct(Error::Denied(_)) => {
                 format!("{who} runs, but does not show its status ({why}): ask as an observer or an operator")
             }
-            Self::Here(Error::BadConnection(_)) if why.contains("certificate") || why.contains("TLS") => {
+            Self::Direct(Error::BadConnection(_)) if why.contains("certificate") || why.contains("TLS") => {
                 format!("{who} runs, but there is no connection to it ({why})")
             }
-            Self::Here(Error::BadConnection(_)) => {
+            Self::Direct(Error::BadConnection(_)) => {
                 format!(
                     "{who} does not answer ({why}): start it, or restart it if it hangs; its log says why it has ended{last}"
                 )
             }
-            Self::Here(_) => format!("{who} runs, but gives no status: {why}"),
-            Self::There(by, error) => format!(
+            Self::Direct(_) => format!("{who} runs, but gives no status: {why}"),
+            Self::ViaPeer(by, error) => format!(
                 "{who} does not answer {by} ({error}): start it, or, if it runs, look at the network and the certificates \
                  between them{last}"
             ),

@@ -21,7 +21,7 @@ use std::time::Duration;
 use lograft_proto::v1;
 use serde::Serialize;
 
-use cluster::{Cluster, Silence, failure, node_id};
+use cluster::{Cluster, ProbeFailure, failure, node_id};
 
 /// Slower flushes make every write wait, and may cost a leader its leadership.
 pub const SLOW_FLUSH: Duration = Duration::from_millis(50);
@@ -31,7 +31,7 @@ pub const NO_MAJORITY: &str = "No majority answers";
 pub const NO_LEADER: &str = "A member knows no leader";
 pub const COMMIT_STALLED: &str = "The leader commits nothing";
 pub const TWO_CLUSTERS: &str = "There are two clusters";
-pub const LOG_DAMAGED: &str = "A log is damaged";
+pub const LOG_CORRUPT: &str = "A log is damaged";
 pub const DISK_FULL: &str = "A disk is full";
 pub const AUDIT_LOG: &str = "The audit log cannot be written";
 pub const DISK_SLOW: &str = "A disk is slow";
@@ -76,7 +76,7 @@ impl Finding {
     }
 
     /// The same about this member.
-    fn of(self, member: &str) -> Self {
+    fn for_member(self, member: &str) -> Self {
         Self { member: Some(member.to_owned()), ..self }
     }
 }
@@ -117,11 +117,13 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
     let clusters = clusters(asked);
     let mut findings = Vec::new();
     if clusters.len() > 1 {
-        findings.push(of_several(&clusters));
+        findings.push(multiple_clusters_finding(&clusters));
     }
     for (id, cluster) in &clusters {
         // Whatever else could be said would mix them up.
-        for mut finding in cluster.of_two_lives().map_or_else(|| cluster.judge(), |finding| vec![finding]) {
+        for mut finding in
+            cluster.check_double_bootstrap().map_or_else(|| cluster.run_checks(), |finding| vec![finding])
+        {
             if clusters.len() > 1 {
                 finding.text = format!("cluster {id}: {}", finding.text);
             }
@@ -134,11 +136,11 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
         }
         // A node that has just started does not know yet where clients reach the others.
         let hidden: Vec<_> = clusters.values().flat_map(Cluster::without_address).collect();
-        let is_said =
+        let is_reported =
             |name: &str| findings.iter().any(|found: &Finding| found.member.as_deref() == Some(name));
         if let [one] = hidden.as_slice()
             && clusters.values().any(|cluster| cluster.awaits(one))
-            && is_said(one)
+            && is_reported(one)
         {
             // It has not run yet, which is said already.
             continue;
@@ -148,7 +150,7 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
             [] => "; no member gives this address to its clients: is it right?".to_owned(),
             hidden => format!("; it may be {}", hidden.join(" or ")),
         };
-        findings.push(Finding::wrong(Silence::Here(error).told(at, false) + &whose));
+        findings.push(Finding::wrong(ProbeFailure::Direct(error).describe(at, false) + &whose));
     }
     findings.sort_by_key(|finding| Reverse(finding.grade));
     findings.dedup();
@@ -157,7 +159,7 @@ pub fn diagnose(asked: &[Inquiry<'_>]) -> Vec<Finding> {
 
 /// What the cluster of a data directory says about it, if one of its nodes has answered: another directory may have taken its
 /// place. `added_index`: the entry that added its node.
-pub fn of_directory(
+pub fn check_data_dir(
     asked: &[Inquiry<'_>],
     dir: &str,
     cluster_id: u64,
@@ -214,7 +216,7 @@ pub fn unasked(asked: &[Inquiry<'_>]) -> Vec<String> {
     let urls = clusters(asked).into_values().flat_map(|cluster| {
         let answers = |id| cluster.answers.iter().any(|(_, status)| node_id(status) == id);
         let silent = cluster.members().iter().filter(|member| !answers(member.id));
-        silent.flat_map(|member| cluster.endpoints_of(member.id)).collect::<BTreeSet<_>>()
+        silent.flat_map(|member| cluster.member_endpoints(member.id)).collect::<BTreeSet<_>>()
     });
     urls.filter(|url| !asked.iter().any(|asked| asked.at == url)).collect()
 }
@@ -235,7 +237,7 @@ fn clusters<'a>(asked: &[Inquiry<'a>]) -> BTreeMap<u64, Cluster<'a>> {
 }
 
 /// Nodes of different clusters were taken for one.
-fn of_several(clusters: &BTreeMap<u64, Cluster<'_>>) -> Finding {
+fn multiple_clusters_finding(clusters: &BTreeMap<u64, Cluster<'_>>) -> Finding {
     let each = clusters.iter().map(|(id, cluster)| {
         let nodes = cluster.answers.iter().map(|(at, status)| format!("{} at {at}", status.name));
         format!("cluster {id} has {}", nodes.collect::<Vec<_>>().join(", "))

@@ -47,14 +47,14 @@ fn found(answers: &[Answer]) -> String {
 }
 
 #[track_caller]
-fn assert_found(answers: &[Answer], words: &[&str]) {
+fn assert_found(answers: &[Answer], fragments: &[&str]) {
     let found = found(answers);
-    let line = found.lines().find(|line| words.iter().all(|words| line.contains(words)));
-    assert!(line.is_some(), "no line has {words:?}:\n{found}");
+    let line = found.lines().find(|line| fragments.iter().all(|fragments| line.contains(fragments)));
+    assert!(line.is_some(), "no line has {fragments:?}:\n{found}");
 }
 
 #[test]
-fn a_cluster_that_is_well_has_nothing_wrong() {
+fn a_healthy_cluster_has_no_problems() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(node(3)), at_home(node(2))];
     assert_eq!(found(&answers), "");
     assert_eq!(leader(&Inquiry::named(&answers)), Some(("n1".to_owned(), 3)));
@@ -62,7 +62,7 @@ fn a_cluster_that_is_well_has_nothing_wrong() {
 }
 
 #[test]
-fn nodes_of_two_clusters_are_told_apart() {
+fn nodes_of_two_clusters_are_distinguished() {
     let mut other = node(1);
     other.header.as_mut().unwrap().cluster_id = 8;
     let answers = [at_home(node(1)), ("elsewhere:2379".to_owned(), Ok(other))];
@@ -70,16 +70,16 @@ fn nodes_of_two_clusters_are_told_apart() {
 }
 
 #[test]
-fn nobody_is_called_removed_for_what_another_life_of_the_cluster_knows() {
-    let of_life = |life: u64, mut status: v1::StatusResponse| {
+fn a_double_bootstrap_is_not_mistaken_for_a_removal() {
+    let with_incarnation = |pinned_to: u64, mut status: v1::StatusResponse| {
         for member in &mut status.members {
-            (member.pinned, member.incarnation) = (true, life);
+            (member.pinned, member.incarnation) = (true, pinned_to);
         }
         at_home(status)
     };
     let mut earlier = v1::StatusResponse { configuration_index: 9, ..without_leader(3) };
     earlier.members.remove(1);
-    let answers = [of_life(2, node(1)), of_life(2, node(2)), of_life(1, earlier)];
+    let answers = [with_incarnation(2, node(1)), with_incarnation(2, node(2)), with_incarnation(1, earlier)];
     assert_found(&answers, &["Wrong n1 and n3 are of two lives"]);
     assert!(!found(&answers).contains("removed"));
 }
@@ -119,7 +119,7 @@ fn a_voter_that_is_down_is_started_before_it_is_replaced() {
 }
 
 #[test]
-fn without_a_majority_nobody_is_replaced() {
+fn no_replacement_is_advised_without_a_quorum() {
     let answers = [at_home(without_leader(1)), refused("n2:2379"), refused("n3:2379")];
     assert_found(&answers, &["Wrong no majority runs", "there is no leader", "bring back n2 or n3"]);
     assert!(!found(&answers).contains("member replace"), "the members cannot change");
@@ -130,7 +130,7 @@ fn without_a_majority_nobody_is_replaced() {
 }
 
 #[test]
-fn a_node_that_nobody_else_answers_may_be_cut_off() {
+fn a_node_that_reaches_no_peer_may_be_partitioned() {
     let mut cut_off = without_leader(3);
     cut_off.members.iter_mut().for_each(|member| member.client_urls.clear());
     let silent = |name: &str| v1::OtherMember {
@@ -152,7 +152,7 @@ fn one_node_without_a_leader_does_not_know_who_else_runs() {
 }
 
 #[test]
-fn an_expired_certificate_is_renewed_and_costs_nobody_the_data_directory() {
+fn an_expired_certificate_calls_for_renewal_and_not_for_replacement() {
     let expired = Error::BadConnection("n2:2379: the node's certificate has expired".to_owned());
     let answers = [at_home(node(1)), ("n2:2379".to_owned(), Err(expired)), at_home(node(3))];
     assert_found(&answers, &["Wrong n2 cannot be reached", "has expired", "`lograft cert node`"]);
@@ -162,7 +162,7 @@ fn an_expired_certificate_is_renewed_and_costs_nobody_the_data_directory() {
 }
 
 #[test]
-fn an_address_where_nobody_answers_is_wrong_only_if_somebody_has_named_it() {
+fn an_unreachable_address_is_an_error_only_if_the_user_gave_it() {
     let others = vec![v1::OtherMember { name: "n2".to_owned(), status: Some(node(2)), error: String::new() }];
     let n1 = at_home(v1::StatusResponse { others, ..node(1) });
     let answers = [n1.clone(), refused("n2:2379")];
@@ -178,7 +178,7 @@ fn an_address_where_nobody_answers_is_wrong_only_if_somebody_has_named_it() {
 }
 
 #[test]
-fn members_that_nobody_has_asked_are_asked_where_they_serve_clients() {
+fn remaining_members_are_queried_at_their_client_urls() {
     let answers = [at_home(node(1)), refused("n2:2379")];
     assert_eq!(unasked(&Inquiry::named(&answers)), ["n3:2379"]);
 }
@@ -195,7 +195,7 @@ fn a_node_that_was_removed_and_still_runs_is_named() {
 }
 
 #[test]
-fn a_new_member_that_has_not_heard_of_itself_was_not_removed() {
+fn a_joining_node_with_an_old_configuration_is_not_reported_as_removed() {
     let new = blocked(4, Reason::DiskFull);
     assert_eq!(found(&[at_home(new)]).lines().count(), 1, "only its disk is full");
 }
@@ -273,7 +273,7 @@ fn members_that_cannot_reach_each_other_are_pointed_to_initial_cluster() {
 }
 
 #[test]
-fn what_a_node_says_of_itself_is_judged() {
+fn problems_in_the_status_of_a_node_become_findings() {
     let full = blocked(1, Reason::DiskFull);
     assert_found(&[at_home(full)], &["Wrong the disk of n1 is full"]);
     let stuck = blocked(1, Reason::DiskStuck);
@@ -288,7 +288,7 @@ fn what_a_node_says_of_itself_is_judged() {
     let newer = v1::StatusResponse { version: "2".to_owned(), ..node(2) };
     assert_found(&[at_home(node(1)), at_home(newer)], &["Warning the nodes run 1 and 2: finish the upgrade"]);
     let mut leader = node(1);
-    leader.members[2].losses = 1;
+    leader.members[2].data_loss_count = 1;
     assert_found(&[at_home(leader)], &["Wrong the disk of n3 has lost data", "`lograft member replace n3`"]);
     let mut even = node(1);
     even.members.pop();
@@ -327,7 +327,7 @@ fn a_member_that_is_not_where_the_cluster_looks_for_it_is_named_with_the_address
 }
 
 #[test]
-fn of_two_processes_with_one_directory_the_refused_one_goes() {
+fn stopping_the_rejected_duplicate_process_is_advised() {
     let mut leader = node(1);
     leader.members[2].copy_urls = vec!["http://copy:2379".to_owned()];
     let copy = ("copy:2379".to_owned(), Ok(without_leader(3)));
@@ -341,7 +341,7 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     let answers = [at_home(node(1)), at_home(node(2)), at_home(node(3))];
     let asked = Inquiry::named(&answers);
     let added_at = |added_index, cluster, id, incarnation| {
-        let found = of_directory(&asked, "DIR", cluster, id, incarnation, added_index);
+        let found = check_data_dir(&asked, "DIR", cluster, id, incarnation, added_index);
         let found = found.expect("nodes have answered");
         (found.grade, found.text)
     };
@@ -354,7 +354,7 @@ fn a_data_directory_is_compared_with_what_its_cluster_knows() {
     let (grade, text) = added_at(120, 7, 4, 4);
     assert!(grade == Grade::Warning && text.contains("keep the directory"), "they may lag: {text}");
     assert!(found(8, 3, 3).1.contains("of cluster 8"));
-    assert_eq!(of_directory(&[], "DIR", 7, 3, 3, 0), None);
+    assert_eq!(check_data_dir(&[], "DIR", 7, 3, 3, 0), None);
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn the_sections_that_are_named_exist() {
         NO_LEADER,
         COMMIT_STALLED,
         TWO_CLUSTERS,
-        LOG_DAMAGED,
+        LOG_CORRUPT,
         DISK_FULL,
         DISK_SLOW,
         CERTIFICATE_EXPIRED,
@@ -392,7 +392,7 @@ fn the_sections_that_are_named_exist() {
 }
 
 #[test]
-fn a_member_that_was_downgraded_too_far_is_told_to_be_upgraded() {
+fn an_upgrade_is_advised_for_a_member_downgraded_too_far() {
     let at_level = |id, feature_level| {
         let mut status = v1::StatusResponse { feature_level, ..node(id) };
         status.members.iter_mut().for_each(|member| member.feature_level = feature_level);

@@ -5,7 +5,7 @@
 //!
 //! A user has roles. A role has rights over keys: reading and writing, each for those that begin with a prefix. Whoever may
 //! write a key may know everything about it but its value. Apart from them, an operator may change the cluster, and an
-//! observer may see how it fares; see [`Right`].
+//! observer may see how it fares; see [`Privilege`].
 //!
 //! What users make belongs to them: their leases, and the ids of their requests. For anybody but its owner and operators, a
 //! lease is as if it did not exist. The id of a new lease is the one thing that tells on it: no two may have the same.
@@ -54,7 +54,7 @@ pub struct Access {
 #[serde(deny_unknown_fields)]
 pub struct Role {
     /// Its rights over keys.
-    pub keys: Vec<KeyRight>,
+    pub keys: Vec<KeyPermission>,
     /// Change the members, the rights and the leader, and do what the other switches allow.
     pub operator: bool,
     /// See the state of the cluster.
@@ -66,7 +66,7 @@ pub struct Role {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lease: bool,
     /// How much there may be for its users to add to it; 0: as much as they like.
-    #[serde(default, skip_serializing_if = "Resources::is_nothing")]
+    #[serde(default, skip_serializing_if = "Resources::is_zero")]
     pub quota: Resources,
 }
 
@@ -90,7 +90,7 @@ pub struct Resources {
 
 impl Resources {
     /// Whether there is none of them.
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_zero(&self) -> bool {
         *self == Self::default()
     }
 
@@ -103,7 +103,7 @@ impl Resources {
 /// A right over all keys that begin with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct KeyRight {
+pub struct KeyPermission {
     /// The prefix. Every key begins with the empty one.
     #[serde(rename = "prefix64", with = "base64_bytes")]
     pub prefix: Bytes,
@@ -196,7 +196,7 @@ pub enum AccessChange {
 
 /// What a user may have the right to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Right {
+pub enum Privilege {
     /// Read these keys.
     Read(KeyRange),
     /// Write and delete these keys.
@@ -213,41 +213,41 @@ pub enum Right {
 
 impl Access {
     /// Whether a user has a right.
-    pub fn has(&self, user: &str, right: &Right) -> bool {
+    pub fn has(&self, user: &str, privilege: &Privilege) -> bool {
         let mut roles = self.roles_of(user);
-        match right {
-            Right::Read(range) => self.covers(user, |keys| keys.read, range),
-            Right::Write(range) => self.covers(user, |keys| keys.write, range),
-            Right::Lease => {
+        match privilege {
+            Privilege::Read(range) => self.covers(user, |keys| keys.read, range),
+            Privilege::Write(range) => self.covers(user, |keys| keys.write, range),
+            Privilege::Lease => {
                 roles.any(|role| role.operator || role.lease || role.keys.iter().any(|keys| keys.write))
             }
-            Right::Backup => roles.any(|role| role.operator || role.backup),
-            Right::Observe => roles.any(|role| role.operator || role.observer),
-            Right::Operate => roles.any(|role| role.operator),
+            Privilege::Backup => roles.any(|role| role.operator || role.backup),
+            Privilege::Observe => roles.any(|role| role.operator || role.observer),
+            Privilege::Operate => roles.any(|role| role.operator),
         }
     }
 
     /// A right, if a user lacks it.
-    pub fn lacks(&self, user: &str, right: Right) -> Option<Right> {
-        (!self.has(user, &right)).then_some(right)
+    pub fn missing_privilege(&self, user: &str, privilege: Privilege) -> Option<Privilege> {
+        (!self.has(user, &privilege)).then_some(privilege)
     }
 
     /// Whether a user has rights of this kind over all keys of a range.
-    fn covers(&self, user: &str, is_granted: impl Fn(&KeyRight) -> bool, range: &KeyRange) -> bool {
+    fn covers(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool, range: &KeyRange) -> bool {
         range.is_empty() || self.granted(user, is_granted).iter().any(|granted| granted.covers(range))
     }
 
     /// The keys over which a user has rights of this kind: ranges in order, none of which touches another one.
-    pub(crate) fn granted(&self, user: &str, is_granted: impl Fn(&KeyRight) -> bool) -> Vec<KeyRange> {
-        let rights = self.roles_of(user).flat_map(|role| &role.keys);
-        joined(prefixes(rights.filter(|keys| is_granted(keys))))
+    pub(crate) fn granted(&self, user: &str, is_granted: impl Fn(&KeyPermission) -> bool) -> Vec<KeyRange> {
+        let permissions = self.roles_of(user).flat_map(|role| &role.keys);
+        joined(prefixes(permissions.filter(|keys| is_granted(keys))))
     }
 
     /// The roles of a user that have a quota, with their names.
     pub fn quotas_of(&self, user: &str) -> impl Iterator<Item = (&str, &Role)> {
         let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
         let roles = roles.filter_map(|name| self.roles.get_key_value(name));
-        roles.map(|(name, role)| (name.as_str(), role)).filter(|(_, role)| !role.quota.is_nothing())
+        roles.map(|(name, role)| (name.as_str(), role)).filter(|(_, role)| !role.quota.is_zero())
     }
 
     /// The users who have a role.
@@ -258,7 +258,7 @@ impl Access {
 
     /// Whether a user may change the cluster.
     pub fn is_operator(&self, user: &str) -> bool {
-        self.has(user, &Right::Operate)
+        self.has(user, &Privilege::Operate)
     }
 
     /// The users who may change the cluster.
@@ -267,9 +267,9 @@ impl Access {
     }
 
     /// Whether a user may know all about a key but its value.
-    pub fn knows(&self, user: &str, key: &Bytes) -> bool {
+    pub fn can_read_metadata(&self, user: &str, key: &Bytes) -> bool {
         let key = KeyRange::only(key);
-        self.has(user, &Right::Write(key.clone())) || self.has(user, &Right::Read(key))
+        self.has(user, &Privilege::Write(key.clone())) || self.has(user, &Privilege::Read(key))
     }
 
     /// The token with this SHA-256, and whose it is.
@@ -390,8 +390,8 @@ mod stored_tokens {
     }
 }
 
-fn prefixes<'r>(rights: impl Iterator<Item = &'r KeyRight>) -> Vec<KeyRange> {
-    rights.map(|keys| KeyRange::prefix(&keys.prefix)).collect()
+fn prefixes<'r>(permissions: impl Iterator<Item = &'r KeyPermission>) -> Vec<KeyRange> {
+    permissions.map(|keys| KeyRange::prefix(&keys.prefix)).collect()
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub enum Command {
     /// Several operations that take effect together.
     Txn(Txn),
     /// Forgets which keys were deleted up to this revision. Leaders propose it.
-    Forget {
+    CompactTombstones {
         /// The revision.
         through: Revision,
     },
@@ -66,14 +66,14 @@ pub enum Command {
     /// Changes who may do what.
     Access(AccessChange),
     /// A command on a single key or a transaction, once.
-    Once(Once, Box<Command>),
+    Idempotent(RequestId, Box<Command>),
     /// Any of the above, on behalf of this user.
-    By(Signer, Box<Command>),
+    Authenticated(UserRef, Box<Command>),
 }
 
 /// Marks a command that takes effect once, however often it is in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Once {
+pub struct RequestId {
     /// The request's id. The client chooses it, and uses it for no other request.
     pub id: String,
     /// The store was at this revision when the client first sent the request, or later.
@@ -83,7 +83,7 @@ pub struct Once {
 /// The user on whose behalf a command is, and what has named them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged, deny_unknown_fields)]
-pub enum Signer {
+pub enum UserRef {
     /// A client certificate.
     User(String),
     /// A token. They must still have it when the command is applied.
@@ -95,7 +95,7 @@ pub enum Signer {
     },
 }
 
-impl Signer {
+impl UserRef {
     /// The user's name.
     pub fn user(&self) -> &str {
         match self {
@@ -106,12 +106,12 @@ impl Signer {
 
 impl Command {
     /// Changes nothing. A leader appends it to see who writes.
-    pub const NOTHING: Self = Self::Forget { through: Revision::new(0) };
+    pub const NOOP: Self = Self::CompactTombstones { through: Revision::new(0) };
 
     /// The user on whose behalf it is, and what they want done.
-    pub fn by(&self) -> (Option<&Signer>, &Self) {
+    pub fn split_user(&self) -> (Option<&UserRef>, &Self) {
         match self {
-            Self::By(signer, command) => (Some(signer), command),
+            Self::Authenticated(user_ref, command) => (Some(user_ref), command),
             command => (None, command),
         }
     }
@@ -121,21 +121,21 @@ impl Command {
         match self {
             Self::Set { key, .. } | Self::Delete { key, .. } => Some(key),
             Self::Txn(_)
-            | Self::Forget { .. }
+            | Self::CompactTombstones { .. }
             | Self::Bump { .. }
             | Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
             | Self::Access(_)
-            | Self::Once(..)
-            | Self::By(..) => None,
+            | Self::Idempotent(..)
+            | Self::Authenticated(..) => None,
         }
     }
 
     /// Whether only leaders propose it, on behalf of nobody.
-    pub const fn is_of_leader(&self) -> bool {
+    pub const fn is_leader_only(&self) -> bool {
         match self {
-            Self::Forget { .. } | Self::Bump { .. } | Self::Checkpoint(_) => true,
+            Self::CompactTombstones { .. } | Self::Bump { .. } | Self::Checkpoint(_) => true,
             // Only leaders say which entry has granted the lease.
             Self::Revoke { granted, .. } => granted.is_some(),
             Self::Set { .. }
@@ -143,17 +143,17 @@ impl Command {
             | Self::Txn(_)
             | Self::Grant { .. }
             | Self::Access(_)
-            | Self::Once(..)
-            | Self::By(..) => false,
+            | Self::Idempotent(..)
+            | Self::Authenticated(..) => false,
         }
     }
 
     /// Whether it changes nothing but to make the state smaller.
     pub fn only_deletes(&self) -> bool {
         match self {
-            Self::Delete { .. } | Self::Revoke { .. } | Self::Forget { .. } => true,
+            Self::Delete { .. } | Self::Revoke { .. } | Self::CompactTombstones { .. } => true,
             Self::Txn(txn) => txn.only_deletes(),
-            Self::By(_, command) | Self::Once(_, command) => command.only_deletes(),
+            Self::Authenticated(_, command) | Self::Idempotent(_, command) => command.only_deletes(),
             // A token that has leaked cannot wait until there is room.
             Self::Access(
                 AccessChange::RemoveToken { .. }
@@ -175,13 +175,13 @@ impl Command {
             Self::Delete { key, .. } => key.len(),
             Self::Txn(txn) => txn.size_bytes(),
             Self::Grant { label, .. } => label.as_ref().map_or(0, |label| label.name.len()),
-            Self::Forget { .. }
+            Self::CompactTombstones { .. }
             | Self::Bump { .. }
             | Self::Revoke { .. }
             | Self::Checkpoint(_)
             | Self::Access(_) => 0,
-            Self::By(signer, command) => signer.user().len() + command.size_bytes(),
-            Self::Once(once, command) => once.id.len() + command.size_bytes(),
+            Self::Authenticated(user_ref, command) => user_ref.user().len() + command.size_bytes(),
+            Self::Idempotent(request_id, command) => request_id.id.len() + command.size_bytes(),
         }
     }
 }

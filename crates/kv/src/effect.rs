@@ -84,10 +84,12 @@ pub enum Refusal {
     /// one did was too long to be remembered.
     TooOld {
         /// The revision.
-        forgotten: Revision,
+        #[serde(rename = "forgotten")]
+        expired_through: Revision,
     },
     /// Rights are checked, and no user was named.
-    Nobody,
+    #[serde(rename = "nobody")]
+    Unauthenticated,
     /// The user lacks a right.
     Forbidden,
     /// There is no such role.
@@ -105,9 +107,11 @@ pub enum Refusal {
         /// The role.
         role: String,
         /// Of what: the name of a field of [`Resources`](crate::Resources).
-        what: String,
+        #[serde(rename = "what")]
+        resource: String,
         /// The quota.
-        most: u64,
+        #[serde(rename = "most")]
+        limit: u64,
     },
     /// All roles and users together are too large. See [`MAX_ACCESS_BYTES`](crate::MAX_ACCESS_BYTES).
     AccessFull,
@@ -131,7 +135,7 @@ impl Effect {
     /// The same without what a key held before a SET or a DELETE, but for whether it existed. Only a transaction can ask for
     /// that.
     #[must_use]
-    pub fn without_unasked(self) -> Self {
+    pub fn without_prev_value(self) -> Self {
         match self {
             Self::Set { .. } => Self::Set { prev: None },
             Self::Deleted { prev } => Self::Deleted { prev: prev.map(|_| VersionedValue::default()) },
@@ -219,7 +223,7 @@ pub struct VersionedValue {
 
 impl VersionedValue {
     /// This as what a key holds.
-    pub fn of(self, key: &Bytes) -> KeyValue {
+    pub fn with_key(self, key: &Bytes) -> KeyValue {
         KeyValue { key: key.clone(), stored: self }
     }
 }

@@ -18,7 +18,7 @@ use super::{
 /// watches it ends up with a copy.
 pub fn command(bytes: &[u8]) -> &'static str {
     let mut store = Store::new();
-    store.remember_deletions();
+    store.enable_tombstones();
     let mut watch = Watch::new(bytes.len());
     let mut model = Model::default();
     let mut reached = "no command";
@@ -36,10 +36,10 @@ pub fn command(bytes: &[u8]) -> &'static str {
                 assert_eq!(outcome, model.run(&command));
                 let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
                 assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
-                assert!(model.has_the_leases_of(&store), "the leases and their keys");
+                assert!(model.has_same_leases_as(&store), "the leases and their keys");
                 watch.window.extend(store.take_changes());
                 if line.len() % 3 == 0 {
-                    watch.listen(&store);
+                    watch.poll(&store);
                 }
                 reached = "applied";
             }
@@ -51,9 +51,9 @@ pub fn command(bytes: &[u8]) -> &'static str {
                 assert_eq!((store.state_hash(), store.applied(), store.len()), before, "nothing changed");
             }
         }
-        assert_eq!(store.state_hash(), store.hash_anew(), "the running hash matches the map");
+        assert_eq!(store.state_hash(), store.recompute_hash(), "the running hash matches the map");
     }
-    while watch.listen(&store) {}
+    while watch.poll(&store) {}
     assert!(store.range(&KeyRange::default()).eq(watch.copy.iter().map(|(key, stored)| (&key[..], stored))));
     let (prefix, after) = bytes.split_at(bytes.len().min(1));
     let after = &after[..after.len().min(2)];
@@ -80,14 +80,14 @@ impl Watch {
     }
 
     /// Hears the next news. Returns whether there was any.
-    fn listen(&mut self, store: &Store) -> bool {
-        let news = match self.watcher.read(&self.window, 20) {
-            WindowRead::ChangeBatch(news) => Some(news),
+    fn poll(&mut self, store: &Store) -> bool {
+        let batch = match self.watcher.read(&self.window, 20) {
+            WindowRead::ChangeBatch(batch) => Some(batch),
             WindowRead::Nothing | WindowRead::Early(_) => None,
             WindowRead::Behind => self.watcher.catch_up(store, 20),
             WindowRead::Unfinished => return true,
         };
-        let Some(ChangeBatch { changes, starts_over, .. }) = news else { return false };
+        let Some(ChangeBatch { changes, starts_over, .. }) = batch else { return false };
         if starts_over {
             self.copy.clear();
         }
@@ -126,12 +126,12 @@ fn shorthand(line: &[u8]) -> Option<Command> {
 fn survives(command: &Command) {
     let encoded = command.encode();
     assert_eq!(Command::decode(&encoded).as_ref(), Ok(command), "a command survives its encoding");
-    let most = match command {
+    let max_bytes = match command {
         Command::Set { key, value, .. } => Command::max_encoded_bytes(key.len(), value.len()),
         Command::Delete { key, .. } => Command::max_encoded_bytes(key.len(), 0),
         _ => usize::MAX,
     };
-    assert!(encoded.len() <= most);
+    assert!(encoded.len() <= max_bytes);
 }
 
 /// Reads bytes as the lines of a database file. Bytes that do not begin with a brace are commands in shorthand, one per
@@ -151,7 +151,7 @@ pub fn lines(bytes: &[u8]) -> &'static str {
     }
     let mut store = Store::new();
     if bytes.len() % 2 == 1 {
-        store.remember_deletions();
+        store.enable_tombstones();
     }
     for command in bytes.split(|byte| *byte == b'\n').filter_map(shorthand) {
         store.apply_command(LogIndex::new(store.applied().get() + 1), &command);
@@ -159,7 +159,7 @@ pub fn lines(bytes: &[u8]) -> &'static str {
     let mut written = all_lines(&store);
     let again = read(&written, store.revision()).expect("its own lines");
     assert_eq!(again.state_hash(), store.state_hash(), "a store survives its lines");
-    assert_eq!(again.hash_anew(), store.state_hash(), "the running hash matches the map");
+    assert_eq!(again.recompute_hash(), store.state_hash(), "the running hash matches the map");
     let Some(at) = bytes.len().checked_rem(written.len()) else { return "empty store" };
     written[at] = written[at].wrapping_add(bytes[0].max(1));
     if let Ok(other) = read(&written, store.revision()) {

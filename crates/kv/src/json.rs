@@ -42,7 +42,7 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use serde::{Deserialize, Serialize};
 
 use crate::access::AccessChange;
-use crate::command::{Command, CommandError, Once, Signer};
+use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::lease::{Checkpoint, Label};
 
 mod txn;
@@ -88,15 +88,17 @@ impl Command {
             }
             Self::Delete { key, if_mod_revision } => (DELETE, key, None, if_mod_revision),
             Self::Txn(txn) => return txn::encode(txn),
-            Self::Forget { through } => return Plain::Forget { revision: *through }.encode(),
+            Self::CompactTombstones { through } => {
+                return Plain::CompactTombstones { revision: *through }.encode();
+            }
             Self::Bump { revision } => return Plain::Bump { revision: *revision }.encode(),
             &Self::Grant { lease, ttl_ms, ref label } => {
                 return Plain::Grant { lease, ttl_ms, label: label.clone(), user: None }.encode();
             }
             &Self::Revoke { lease, granted } => return Plain::Revoke { lease, granted, user: None }.encode(),
             Self::Access(change) => return Plain::Access { change: change.clone(), user: None }.encode(),
-            Self::By(signer, command) => return encode_by(signer, command),
-            Self::Once(once, command) => return encode_once(once, command),
+            Self::Authenticated(user_ref, command) => return encode_with_user(user_ref, command),
+            Self::Idempotent(request_id, command) => return encode_with_request_id(request_id, command),
             Self::Checkpoint(checkpoint) => return Plain::Checkpoint(checkpoint.clone()).encode(),
         };
         let key = Field::new("key", key);
@@ -138,19 +140,19 @@ impl Command {
         let raw: RawCommand<'_> = match serde_json::from_slice(json) {
             Ok(raw) => raw,
             Err(error) => {
-                return match name_of(json) {
+                return match command_name(json) {
                     Some(Text(name)) if known(&name).is_none() => decode_other(&name, json),
                     Some(_) | None => Err(malformed(&error)),
                 };
             }
         };
         let Some(command) = known(&raw.command.0) else { return decode_other(&raw.command.0, json) };
-        let key = bytes_of(command, "key", raw.key, raw.key64)?
+        let key = decode_bytes(command, "key", raw.key, raw.key64)?
             .ok_or(CommandError::Missing { command, field: "key" })?;
         if key.is_empty() {
             return Err(CommandError::EmptyKey);
         }
-        let value = bytes_of(command, "value", raw.value, raw.value64)?;
+        let value = decode_bytes(command, "value", raw.value, raw.value64)?;
         let if_mod_revision = raw.if_mod_revision.map(Revision::new);
         let command = match (command, value) {
             (SET, Some(value)) => Self::Set { key, value, if_mod_revision },
@@ -159,59 +161,65 @@ impl Command {
             (DELETE, Some(_)) => return Err(CommandError::Unexpected { command, field: "value" }),
             _ => return Err(unknown(command)),
         };
-        by(once(command, raw.request_id, raw.issued_revision)?, raw.user)
+        with_user(with_request_id(command, raw.request_id, raw.issued_revision)?, raw.user)
     }
 }
 
 /// Adds the user at the end of a command.
-fn encode_by(signer: &Signer, command: &Command) -> Bytes {
+fn encode_with_user(user_ref: &UserRef, command: &Command) -> Bytes {
     let mut json = Vec::from(command.encode());
     json.pop();
     json.extend_from_slice(b",\"user\":");
-    serde_json::to_writer(&mut json, signer).expect("a vector takes everything");
+    serde_json::to_writer(&mut json, user_ref).expect("a vector takes everything");
     json.push(b'}');
     json.into()
 }
 
 /// The command, on behalf of its user if it has one.
-fn by(command: Command, signer: Option<Signer>) -> Result<Command, CommandError> {
-    match signer {
-        Some(signer) if signer.user().is_empty() => {
+fn with_user(command: Command, user_ref: Option<UserRef>) -> Result<Command, CommandError> {
+    match user_ref {
+        Some(user_ref) if user_ref.user().is_empty() => {
             Err(CommandError::Malformed { reason: "the user has no name".to_owned() })
         }
-        Some(signer) => Ok(Command::By(signer, Box::new(command))),
+        Some(user_ref) => Ok(Command::Authenticated(user_ref, Box::new(command))),
         None => Ok(command),
     }
 }
 
 /// Adds the request's id at the end of a command.
-fn encode_once(once: &Once, command: &Command) -> Bytes {
+fn encode_with_request_id(request_id: &RequestId, command: &Command) -> Bytes {
     let mut json = Vec::from(command.encode());
     json.pop();
     json.extend_from_slice(b",\"request_id\":");
-    serde_json::to_writer(&mut json, &once.id).expect("a vector takes everything");
-    json.extend_from_slice(end_of_once(once.issued, None).as_bytes());
+    serde_json::to_writer(&mut json, &request_id.id).expect("a vector takes everything");
+    json.extend_from_slice(request_id_suffix(request_id.issued, None).as_bytes());
     json.into()
 }
 
 /// How a command with a request's id ends: with all that may differ when the request comes again.
-pub(super) fn end_of_once(issued: Option<Revision>, signer: Option<&Signer>) -> Cow<'static, str> {
-    if issued.is_none() && signer.is_none() {
+pub(super) fn request_id_suffix(issued: Option<Revision>, user_ref: Option<&UserRef>) -> Cow<'static, str> {
+    if issued.is_none() && user_ref.is_none() {
         return Cow::Borrowed("}");
     }
     let issued = issued.map_or_else(String::new, |issued| format!(",\"issued_revision\":{issued}"));
-    let user = signer.map(|signer| serde_json::to_string(signer).expect("its parts are text"));
+    let user = user_ref.map(|user_ref| serde_json::to_string(user_ref).expect("its parts are text"));
     let user = user.map_or_else(String::new, |user| format!(",\"user\":{user}"));
     format!("{issued}{user}}}").into()
 }
 
 /// The command, marked if it has a request's id.
-fn once(command: Command, id: Option<Text<'_>>, issued: Option<Revision>) -> Result<Command, CommandError> {
+fn with_request_id(
+    command: Command,
+    id: Option<Text<'_>>,
+    issued: Option<Revision>,
+) -> Result<Command, CommandError> {
     match id {
         Some(Text(id)) if id.is_empty() => {
             Err(CommandError::Malformed { reason: "the request_id is empty".to_owned() })
         }
-        Some(Text(id)) => Ok(Command::Once(Once { id: id.into_owned(), issued }, Box::new(command))),
+        Some(Text(id)) => {
+            Ok(Command::Idempotent(RequestId { id: id.into_owned(), issued }, Box::new(command)))
+        }
         None if issued.is_some() => {
             Err(CommandError::Malformed { reason: "an issued_revision needs a request_id".to_owned() })
         }
@@ -238,7 +246,7 @@ enum Form {
 }
 
 impl Form {
-    fn of(bytes: &[u8]) -> Self {
+    fn detect(bytes: &[u8]) -> Self {
         // The branchless fold is vectorized; the table lookup below is not.
         let (has_escapes, all_bits) = bytes
             .iter()
@@ -256,7 +264,7 @@ impl Form {
 
 impl<'a> Field<'a> {
     pub(super) fn new(name: &'static str, bytes: &'a [u8]) -> Self {
-        Self { name, bytes, form: Form::of(bytes) }
+        Self { name, bytes, form: Form::detect(bytes) }
     }
 
     pub(super) fn encoded_len(&self) -> usize {
@@ -320,7 +328,7 @@ fn decode_plain_set(mut rest: &[u8]) -> Option<Command> {
     }
     let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
     let set = Command::Set { key, value, if_mod_revision: None };
-    once(set, request_id.map(|id| Text(id.into())), None).ok()
+    with_request_id(set, request_id.map(|id| Text(id.into())), None).ok()
 }
 
 /// Passes over these bytes, if they come next.
@@ -333,7 +341,7 @@ pub(super) fn skip(rest: &mut &[u8], expected: &[u8]) -> Option<()> {
 pub(super) fn take_text<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (text, after) = rest.split_at(memchr::memchr(b'"', rest)?);
     *rest = after;
-    matches!(Form::of(text), Form::Plain).then_some(text)
+    matches!(Form::detect(text), Form::Plain).then_some(text)
 }
 
 const fn needs_escape(byte: u8) -> bool {
@@ -388,7 +396,7 @@ struct RawCommand<'a> {
     value: Option<Text<'a>>,
     value64: Option<Text<'a>>,
     if_mod_revision: Option<u64>,
-    user: Option<Signer>,
+    user: Option<UserRef>,
     request_id: Option<Text<'a>>,
     issued_revision: Option<Revision>,
 }
@@ -410,7 +418,8 @@ struct CommandName<'a> {
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "UPPERCASE", deny_unknown_fields)]
 enum Plain {
-    Forget {
+    #[serde(rename = "FORGET")]
+    CompactTombstones {
         revision: Revision,
     },
     Bump {
@@ -422,20 +431,20 @@ enum Plain {
         #[serde(skip_serializing_if = "Option::is_none")]
         label: Option<Label>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        user: Option<Signer>,
+        user: Option<UserRef>,
     },
     Revoke {
         lease: LeaseId,
         #[serde(skip_serializing_if = "Option::is_none")]
         granted: Option<LogIndex>,
         #[serde(skip_serializing_if = "Option::is_none")]
-        user: Option<Signer>,
+        user: Option<UserRef>,
     },
     Checkpoint(Checkpoint),
     Access {
         change: AccessChange,
         #[serde(skip_serializing_if = "Option::is_none")]
-        user: Option<Signer>,
+        user: Option<UserRef>,
     },
 }
 
@@ -445,9 +454,9 @@ impl Plain {
     }
 
     /// The command, and on whose behalf it is.
-    fn command(self) -> (Command, Option<Signer>) {
+    fn command(self) -> (Command, Option<UserRef>) {
         match self {
-            Self::Forget { revision } => (Command::Forget { through: revision }, None),
+            Self::CompactTombstones { revision } => (Command::CompactTombstones { through: revision }, None),
             Self::Bump { revision } => (Command::Bump { revision }, None),
             Self::Grant { lease, ttl_ms, label, user } => (Command::Grant { lease, ttl_ms, label }, user),
             Self::Revoke { lease, granted, user } => (Command::Revoke { lease, granted }, user),
@@ -470,8 +479,8 @@ fn decode_other(name: &str, json: &[u8]) -> Result<Command, CommandError> {
             Err(CommandError::Malformed { reason: "no lease has the id 0".to_owned() })
         }
         plain => {
-            let (command, signer) = plain.command();
-            by(command, signer)
+            let (command, user_ref) = plain.command();
+            with_user(command, user_ref)
         }
     }
 }
@@ -489,13 +498,13 @@ fn malformed(error: &serde_json::Error) -> CommandError {
 }
 
 /// The name of a command whose fields cannot be read.
-fn name_of(json: &[u8]) -> Option<Text<'_>> {
+fn command_name(json: &[u8]) -> Option<Text<'_>> {
     let named: CommandName<'_> = serde_json::from_slice(json).ok()?;
     Some(named.command)
 }
 
 /// A field's bytes, from whichever form is present, in an allocation of exactly their size: the store keeps it.
-fn bytes_of(
+fn decode_bytes(
     command: &'static str,
     field: &'static str,
     text: Option<Text<'_>>,

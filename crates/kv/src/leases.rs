@@ -130,15 +130,16 @@ impl Leases {
         id: LeaseId,
         key: &[u8],
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let from = place(id, key);
+        let from = attachment_key(id, key);
         let from = if key.is_empty() { Bound::Included(&*from) } else { Bound::Excluded(&*from) };
-        let keys = self.attached.range_from(from).map(|(place, ())| place);
-        keys.take_while(move |place| first_number(place) == id.get()).map(|place| &place[size_of::<u64>()..])
+        let keys = self.attached.range_from(from).map(|(attachment_key, ())| attachment_key);
+        keys.take_while(move |attachment_key| first_number(attachment_key) == id.get())
+            .map(|attachment_key| &attachment_key[size_of::<u64>()..])
     }
 
     /// Adds a lease, or replaces what is known of it.
     pub(crate) fn put(&mut self, id: LeaseId, lease: Lease) {
-        let keys = self.forget(id);
+        let keys = self.unlink(id);
         if lease.owner != 0 {
             *Arc::make_mut(&mut self.owners).entry(lease.owner).or_default() += 1;
         }
@@ -149,12 +150,12 @@ impl Leases {
 
     /// Removes a lease to which no key is attached.
     pub(crate) fn remove(&mut self, id: LeaseId) {
-        let keys = self.forget(id);
+        let keys = self.unlink(id);
         assert_eq!(keys, 0, "its keys go first");
     }
 
     /// Returns how many keys are attached to it.
-    fn forget(&mut self, id: LeaseId) -> usize {
+    fn unlink(&mut self, id: LeaseId) -> usize {
         let Some(LeaseRecord { lease, keys }) = self.by_id.remove(&id.get().to_be_bytes()) else { return 0 };
         if let Entry::Occupied(mut leases) = Arc::make_mut(&mut self.owners).entry(lease.owner) {
             *leases.get_mut() -= 1;
@@ -173,11 +174,11 @@ impl Leases {
             return;
         }
         if from != LeaseId::NONE {
-            self.attached.remove(&place(from, key));
+            self.attached.remove(&attachment_key(from, key));
             self.count(from, |keys| keys - 1);
         }
         if to != LeaseId::NONE {
-            self.attached.insert(&place(to, key), ());
+            self.attached.insert(&attachment_key(to, key), ());
             self.count(to, |keys| keys + 1);
         }
     }
@@ -200,12 +201,12 @@ fn clock_line(clock_ms: u64) -> (u128, u64) {
     (XxHash3_128::oneshot(&line), line.len() as u64)
 }
 
-fn place(id: LeaseId, key: &[u8]) -> Vec<u8> {
+fn attachment_key(id: LeaseId, key: &[u8]) -> Vec<u8> {
     [&id.get().to_be_bytes(), key].concat()
 }
 
-fn first_number(place: &[u8]) -> u64 {
-    u64::from_be_bytes(place[..size_of::<u64>()].try_into().expect("it begins with an id"))
+fn first_number(attachment_key: &[u8]) -> u64 {
+    u64::from_be_bytes(attachment_key[..size_of::<u64>()].try_into().expect("it begins with an id"))
 }
 
 #[cfg(test)]

@@ -12,13 +12,12 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod auth_state;
 mod base64_bytes;
 mod command;
-mod deletions;
 mod effect;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
-mod guard;
 mod json;
 mod key;
 mod lease;
@@ -32,15 +31,15 @@ mod state_hash;
 mod store;
 #[cfg(test)]
 mod testing;
+mod tombstones;
 mod txn;
 mod watcher;
 mod window;
 
 pub use access::{
-    Access, AccessChange, KeyRight, MAX_ACCESS_BYTES, Resources, Right, Role, Token, User, owner_id,
+    Access, AccessChange, KeyPermission, MAX_ACCESS_BYTES, Privilege, Resources, Role, Token, User, owner_id,
 };
-pub use command::{Command, CommandError, Once, Signer};
-pub use deletions::{MAX_DELETIONS, MAX_DELETIONS_BYTES};
+pub use command::{Command, CommandError, RequestId, UserRef};
 pub use effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 pub use key::Key;
 pub use lease::{Attachment, Checkpoint, Label, Lease, RemainingTtl};
@@ -53,6 +52,7 @@ pub use selection::{KeyRange, Revisions, Selection, Sort};
 pub use store::Store;
 pub use store::apply::ApplyError;
 pub use store::lines::{BlockCheck, StoreBlock, StoreCheck, StoreLines};
+pub use tombstones::{MAX_TOMBSTONES, MAX_TOMBSTONES_BYTES};
 pub use txn::{
     ChangedTwice, Compare, CompareTarget, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Operand, Ordering, Txn,
 };

@@ -17,15 +17,15 @@ pub(crate) enum Line<K, V, R, A> {
     /// Who may do what.
     Access(A),
     /// Deletions up to this revision are forgotten.
-    Forgotten(Revision),
+    CompactedThrough(Revision),
     /// A key was deleted at this revision.
-    Deletion(K, Revision),
+    Tombstone(K, Revision),
     /// The lease clock in milliseconds, if it is not 0.
     LeaseClock(u64),
     /// A lease.
     Lease(LeaseId, Lease),
-    /// The requests of the user with this hash are forgotten up to this revision; of [`ANYBODY`]: those of all.
-    ForgottenRequests(u64, Revision),
+    /// The requests of the user with this hash are forgotten up to this revision; of [`ANY_USER`]: those of all.
+    ExpiredRequests(u64, Revision),
     /// A request that was carried out.
     Request(R),
     /// A key and its value.
@@ -42,7 +42,7 @@ pub(crate) type BorrowedLine<'a> = Line<&'a [u8], &'a VersionedValue, &'a Reques
 pub(crate) const NEVER: Revision = Revision::new(0);
 
 /// In the place of a user's hash: no user, or any.
-pub(crate) const ANYBODY: u64 = 0;
+pub(crate) const ANY_USER: u64 = 0;
 
 /// A request that was carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,7 @@ pub(crate) struct RequestRecord {
     pub(crate) id: Box<str>,
     /// The entry that held it.
     pub(crate) index: LogIndex,
-    /// See [`Once::digest`](crate::Once::digest).
+    /// See [`RequestId::digest`](crate::RequestId::digest).
     pub(crate) digest: u64,
     /// Of the store after it.
     pub(crate) revision: Revision,
@@ -63,84 +63,84 @@ pub(crate) struct RequestRecord {
 
 /// Where a line belongs among all others: the lines of a store rise strictly.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place<K> {
+pub(crate) enum SortKey<K> {
     /// Who may do what.
     Access,
     /// Up to which revision deletions are forgotten.
-    Forgotten,
+    CompactedThrough,
     /// A deleted key.
-    Deletion(K),
+    Tombstone(K),
     /// The lease clock.
     LeaseClock,
     /// A lease.
     Lease(LeaseId),
     /// Up to which revision the requests of a user are forgotten.
-    ForgottenRequests(u64),
+    ExpiredRequests(u64),
     /// A request.
     Request(LogIndex),
     /// A key and its value.
     Pair(K),
 }
 
-impl Place<&[u8]> {
-    pub(crate) fn owned(&self) -> Place<Key> {
+impl SortKey<&[u8]> {
+    pub(crate) fn owned(&self) -> SortKey<Key> {
         match *self {
-            Self::Access => Place::Access,
-            Self::Forgotten => Place::Forgotten,
-            Self::Deletion(key) => Place::Deletion(key.into()),
-            Self::LeaseClock => Place::LeaseClock,
-            Self::Lease(id) => Place::Lease(id),
-            Self::ForgottenRequests(user) => Place::ForgottenRequests(user),
-            Self::Request(index) => Place::Request(index),
-            Self::Pair(key) => Place::Pair(key.into()),
+            Self::Access => SortKey::Access,
+            Self::CompactedThrough => SortKey::CompactedThrough,
+            Self::Tombstone(key) => SortKey::Tombstone(key.into()),
+            Self::LeaseClock => SortKey::LeaseClock,
+            Self::Lease(id) => SortKey::Lease(id),
+            Self::ExpiredRequests(user) => SortKey::ExpiredRequests(user),
+            Self::Request(index) => SortKey::Request(index),
+            Self::Pair(key) => SortKey::Pair(key.into()),
         }
     }
 }
 
 impl OwnedLine {
-    pub(crate) fn place(&self) -> Place<Key> {
+    pub(crate) fn sort_key(&self) -> SortKey<Key> {
         match self {
             // A long key is shared, not copied.
-            Self::Pair(key, _) => Place::Pair(key.clone()),
-            other => other.borrowed().place().owned(),
+            Self::Pair(key, _) => SortKey::Pair(key.clone()),
+            other => other.borrowed().sort_key().owned(),
         }
     }
 
     pub(crate) fn borrowed(&self) -> BorrowedLine<'_> {
         match self {
             Self::Access(access) => Line::Access(access),
-            Self::Forgotten(revision) => Line::Forgotten(*revision),
-            Self::Deletion(key, revision) => Line::Deletion(key, *revision),
+            Self::CompactedThrough(revision) => Line::CompactedThrough(*revision),
+            Self::Tombstone(key, revision) => Line::Tombstone(key, *revision),
             Self::LeaseClock(clock_ms) => Line::LeaseClock(*clock_ms),
             Self::Lease(id, lease) => Line::Lease(*id, lease.clone()),
-            Self::ForgottenRequests(user, revision) => Line::ForgottenRequests(*user, *revision),
-            Self::Request(done) => Line::Request(done),
+            Self::ExpiredRequests(user, revision) => Line::ExpiredRequests(*user, *revision),
+            Self::Request(record) => Line::Request(record),
             Self::Pair(key, versioned) => Line::Pair(key, versioned),
         }
     }
 }
 
 impl<'a> BorrowedLine<'a> {
-    pub(crate) fn place(&self) -> Place<&'a [u8]> {
+    pub(crate) fn sort_key(&self) -> SortKey<&'a [u8]> {
         match self {
-            Self::Access(_) => Place::Access,
-            Self::Forgotten(_) => Place::Forgotten,
-            Self::Deletion(key, _) => Place::Deletion(key),
-            Self::LeaseClock(_) => Place::LeaseClock,
-            Self::Lease(id, _) => Place::Lease(*id),
-            Self::ForgottenRequests(user, _) => Place::ForgottenRequests(*user),
-            Self::Request(done) => Place::Request(done.index),
-            Self::Pair(key, _) => Place::Pair(key),
+            Self::Access(_) => SortKey::Access,
+            Self::CompactedThrough(_) => SortKey::CompactedThrough,
+            Self::Tombstone(key, _) => SortKey::Tombstone(key),
+            Self::LeaseClock(_) => SortKey::LeaseClock,
+            Self::Lease(id, _) => SortKey::Lease(*id),
+            Self::ExpiredRequests(user, _) => SortKey::ExpiredRequests(*user),
+            Self::Request(record) => SortKey::Request(record.index),
+            Self::Pair(key, _) => SortKey::Pair(key),
         }
     }
 
     /// When the store had what it says; 0 for a lease, and for who may do what.
     pub(crate) fn revision(&self) -> Revision {
         match self {
-            Self::Forgotten(revision)
-            | Self::Deletion(_, revision)
-            | Self::ForgottenRequests(_, revision) => *revision,
-            Self::Request(done) => done.revision,
+            Self::CompactedThrough(revision)
+            | Self::Tombstone(_, revision)
+            | Self::ExpiredRequests(_, revision) => *revision,
+            Self::Request(record) => record.revision,
             Self::LeaseClock(_) | Self::Lease(..) | Self::Access(_) => Revision::new(0),
             Self::Pair(_, versioned) => versioned.mod_revision,
         }
@@ -152,8 +152,8 @@ impl<'a> BorrowedLine<'a> {
                 out.extend_from_slice(b"{\"access\":");
                 serde_json::to_writer(&mut *out, access).expect("a vector takes everything");
             }
-            Self::Forgotten(revision) => append_number("{\"forgotten\":", revision.get(), out),
-            Self::Deletion(key, revision) => {
+            Self::CompactedThrough(revision) => append_number("{\"forgotten\":", revision.get(), out),
+            Self::Tombstone(key, revision) => {
                 out.push(b'{');
                 Field::new("deleted", key).append_to(out);
                 append_number(",\"revision\":", revision.get(), out);
@@ -175,14 +175,14 @@ impl<'a> BorrowedLine<'a> {
                     serde_json::to_writer(&mut *out, &**label).expect("a vector takes everything");
                 }
             }
-            Self::ForgottenRequests(user, revision) => {
+            Self::ExpiredRequests(user, revision) => {
                 append_number("{\"forgotten_requests\":", revision.get(), out);
-                if *user != ANYBODY {
+                if *user != ANY_USER {
                     append_number(",\"user\":", *user, out);
                 }
             }
-            Self::Request(done) => {
-                serde_json::to_writer(&mut *out, done).expect("a vector takes everything");
+            Self::Request(record) => {
+                serde_json::to_writer(&mut *out, record).expect("a vector takes everything");
                 out.pop();
             }
             Self::Pair(key, versioned) => {
@@ -234,13 +234,13 @@ pub(crate) fn lease_line_bytes(id: LeaseId, lease: &Lease) -> u64 {
 }
 
 /// The same for a deletion.
-pub(crate) fn deletion_line_bytes(key: &[u8], revision: Revision) -> u64 {
+pub(crate) fn tombstone_line_bytes(key: &[u8], revision: Revision) -> u64 {
     let names = r#"{,"revision":}"#.len() + "\n".len();
     (names + Field::new("deleted", key).encoded_len()) as u64 + digits(revision.get())
 }
 
 /// The same for the revision up to which deletions are forgotten.
-pub(crate) fn forgotten_line_bytes(revision: Revision) -> u64 {
+pub(crate) fn compacted_through_line_bytes(revision: Revision) -> u64 {
     (r#"{"forgotten":}"#.len() + "\n".len()) as u64 + digits(revision.get())
 }
 

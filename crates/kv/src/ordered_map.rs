@@ -77,7 +77,7 @@ pub struct Usage {
 
 impl Usage {
     /// One key, with a value of so many bytes.
-    pub(super) const fn of(key: &[u8], value_bytes: usize) -> Self {
+    pub(super) const fn for_pair(key: &[u8], value_bytes: usize) -> Self {
         Self { keys: 1, bytes: (key.len() + value_bytes) as u64 }
     }
 }
@@ -336,7 +336,7 @@ impl<V: Clone + MapValue> OrderedMap<V> {
         if let Some(sibling) = sibling {
             let left = std::mem::replace(&mut self.root, Arc::new(Node::Inner(Vec::new())));
             // The empty key is a lower bound of every key.
-            self.root = Arc::new(Node::Inner(vec![(Key::from(&[][..]), Branch::of(left)), sibling]));
+            self.root = Arc::new(Node::Inner(vec![(Key::from(&[][..]), Branch::from_shared(left)), sibling]));
         }
         if old.is_none() {
             self.len += 1;
@@ -399,7 +399,7 @@ impl<V: MapValue> Node<V> {
     fn usage_of_first(&self, slots: usize) -> Usage {
         match self {
             Self::Leaf(pairs) => {
-                pairs[..slots].iter().map(|(key, value)| Usage::of(key, value.size_bytes())).sum()
+                pairs[..slots].iter().map(|(key, value)| Usage::for_pair(key, value.size_bytes())).sum()
             }
             Self::Inner(children) => children[..slots].iter().map(|(_, branch)| branch.usage).sum(),
         }
@@ -408,10 +408,10 @@ impl<V: MapValue> Node<V> {
 
 impl<V: MapValue> Branch<V> {
     fn new(node: Node<V>) -> Self {
-        Self::of(Arc::new(node))
+        Self::from_shared(Arc::new(node))
     }
 
-    fn of(node: Arc<Node<V>>) -> Self {
+    fn from_shared(node: Arc<Node<V>>) -> Self {
         Self { newest: node.newest(), usage: node.usage_of_first(node.slots()), node }
     }
 
@@ -464,7 +464,7 @@ fn insert<V: Clone + MapValue>(
         Node::Leaf(pairs) => {
             let found = find(pairs, key);
             let value = make(found.ok().map(|at| &pairs[at].1));
-            let (revised_at, usage) = (value.revised_at(), Usage::of(key, value.size_bytes()));
+            let (revised_at, usage) = (value.revised_at(), Usage::for_pair(key, value.size_bytes()));
             let (old, sibling) = match found {
                 Ok(at) => (Some(std::mem::replace(&mut pairs[at].1, value)), None),
                 Err(at) => (None, add_slot(pairs, at, (Key::from(key), value), Node::Leaf)),
@@ -478,7 +478,7 @@ fn insert<V: Clone + MapValue>(
             branch.newest = branch.newest.max(insertion.revised_at);
             branch.usage = branch.usage + insertion.usage;
             if let Some(old) = &insertion.old {
-                branch.usage = branch.usage - Usage::of(key, old.size_bytes());
+                branch.usage = branch.usage - Usage::for_pair(key, old.size_bytes());
             }
             if let Some(sibling) = insertion.sibling.take() {
                 branch.measure();
@@ -515,7 +515,7 @@ fn remove<V: Clone + MapValue>(node: &mut Arc<Node<V>>, key: &[u8]) -> V {
             let at = child_index(children, key);
             let branch = &mut children[at].1;
             let removed = remove(&mut branch.node, key);
-            branch.usage = branch.usage - Usage::of(key, removed.size_bytes());
+            branch.usage = branch.usage - Usage::for_pair(key, removed.size_bytes());
             if branch.node.slots() < MIN_SLOTS && children.len() > 1 {
                 join(children, at.saturating_sub(1));
             }

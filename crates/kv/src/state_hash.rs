@@ -57,8 +57,8 @@ fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
     let mut bytes = [0; 64];
     let since_s = lease.label.as_ref().map_or(0, |label| label.since_s);
     let numbers = [id.get(), lease.granted.get(), lease.ttl_ms, lease.left_ms, lease.owner, since_s];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
+        chunk.copy_from_slice(&number.to_le_bytes());
     }
     if let Some(label) = &lease.label {
         bytes[48..].copy_from_slice(&XxHash3_128::oneshot(label.name.as_bytes()).to_le_bytes());
@@ -68,12 +68,12 @@ fn lease_base_hash(id: LeaseId, lease: &Lease) -> u128 {
 }
 
 /// The hash of a remembered deletion.
-pub(crate) fn deletion_hash(key: &[u8], revision: Revision) -> u128 {
+pub(crate) fn tombstone_hash(key: &[u8], revision: Revision) -> u128 {
     with_number(XxHash3_128::oneshot(key), revision.get())
 }
 
 /// The hash of the revision up to which deletions are forgotten.
-pub(crate) fn forgotten_hash(revision: Revision) -> u128 {
+pub(crate) fn compacted_through_hash(revision: Revision) -> u128 {
     XxHash3_128::oneshot(&revision.get().to_le_bytes())
 }
 

@@ -21,9 +21,8 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use crate::access::owner_id;
-use crate::deletions::Deletions;
+use crate::auth_state::AuthState;
 use crate::effect::VersionedValue;
-use crate::guard::Guard;
 use crate::key::Key;
 use crate::lease::Lease;
 use crate::leases::Leases;
@@ -32,6 +31,7 @@ use crate::ordered_map::{MapValue, OrderedMap};
 use crate::requests::{RequestMark, Requests};
 use crate::selection::KeyRange;
 use crate::state_hash::{pair_hash, state_hash};
+use crate::tombstones::Tombstones;
 use crate::window::Change;
 
 /// The key-value store: the state that the log's entries produce. Cloning is O(1), and a clone never changes with the
@@ -48,10 +48,10 @@ use crate::window::Change;
 #[derive(Clone, Debug)]
 pub struct Store {
     map: OrderedMap<StoredValue>,
-    deletions: Deletions,
+    tombstones: Tombstones,
     leases: Leases,
     requests: Requests,
-    guard: Guard,
+    auth: AuthState,
     /// What the last command has changed, until somebody takes it.
     changes: Vec<Change>,
     /// How many keys the last command has looked at in ranges.
@@ -102,8 +102,8 @@ impl StoredValue {
         let without_value = |versioned: &VersionedValue| {
             line_bytes(key, &VersionedValue { value: Bytes::new(), ..versioned.clone() })
         };
-        let of_value = self.line_bytes - without_value(&self.versioned);
-        let line_bytes = of_value + without_value(&versioned);
+        let value_line_bytes = self.line_bytes - without_value(&self.versioned);
+        let line_bytes = value_line_bytes + without_value(&versioned);
         Self::with_line(key, versioned, line_bytes)
     }
 
@@ -142,10 +142,10 @@ impl Store {
     pub fn new() -> Self {
         Self {
             map: OrderedMap::default(),
-            deletions: Deletions::default(),
+            tombstones: Tombstones::default(),
             leases: Leases::default(),
             requests: Requests::default(),
-            guard: Guard::default(),
+            auth: AuthState::default(),
             changes: Vec::new(),
             touched_keys: 0,
             applied: LogIndex::ZERO,
@@ -156,8 +156,8 @@ impl Store {
     }
 
     /// The deletions that are remembered.
-    pub(crate) const fn deletions(&self) -> &Deletions {
-        &self.deletions
+    pub(crate) const fn tombstones(&self) -> &Tombstones {
+        &self.tombstones
     }
 
     /// A copy without keys, to stand in for this store until another one replaces it. The copy still reports the same
@@ -168,13 +168,13 @@ impl Store {
     }
 
     #[cfg(test)]
-    pub(crate) fn forget_requests(&mut self, through: Revision) {
-        self.requests.set_forgotten(crate::line::ANYBODY, through);
+    pub(crate) fn expire_requests(&mut self, through: Revision) {
+        self.requests.set_expired_through(crate::line::ANY_USER, through);
     }
 
     /// Whether a request with an id was carried out, or may have been and is forgotten.
-    pub fn may_have_done(&self, request: &RequestMark) -> bool {
-        self.requests.may_have_done(request)
+    pub fn may_have_applied(&self, request: &RequestMark) -> bool {
+        self.requests.may_have_applied(request)
     }
 
     /// Finds the remembered requests again in a clone, which takes a moment, so that the next request need not wait for it.
@@ -198,23 +198,23 @@ impl Store {
     }
 
     /// Begins to remember deletions, if that has not begun. All nodes must do this at the same entry.
-    pub fn remember_deletions(&mut self) {
-        self.deletions.begin(self.revision);
+    pub fn enable_tombstones(&mut self) {
+        self.tombstones.begin(self.revision);
     }
 
     /// Deletions up to this revision are forgotten; `None`: this store does not remember any yet.
-    pub const fn forgotten(&self) -> Option<Revision> {
-        self.deletions.forgotten()
+    pub const fn compacted_through(&self) -> Option<Revision> {
+        self.tombstones.compacted_through()
     }
 
     /// How many deletions of keys in a range are remembered. O(log n).
-    pub fn deletions_in(&self, range: &KeyRange) -> u64 {
-        self.deletions.count_in(range)
+    pub fn tombstones_in(&self, range: &KeyRange) -> u64 {
+        self.tombstones.count_in(range)
     }
 
-    /// Whether a [`Command::Forget`](crate::Command::Forget) up to this revision would forget anything.
-    pub fn has_deletions_until(&self, through: Revision) -> bool {
-        self.deletions.oldest().is_some_and(|(oldest, _)| oldest <= through)
+    /// Whether a [`Command::CompactTombstones`](crate::Command::CompactTombstones) up to this revision would forget anything.
+    pub fn has_tombstones_until(&self, through: Revision) -> bool {
+        self.tombstones.oldest().is_some_and(|(oldest, _)| oldest <= through)
     }
 
     /// The value of a key, with its history.
@@ -285,19 +285,19 @@ impl Store {
 
     /// The length in bytes of all lines that [`Self::lines`] gives. O(1).
     pub const fn size_bytes(&self) -> u64 {
-        let Self { deletions, leases, requests, guard, .. } = self;
+        let Self { tombstones, leases, requests, auth, .. } = self;
         self.size_bytes
-            + deletions.size_bytes()
+            + tombstones.size_bytes()
             + leases.size_bytes()
             + requests.size_bytes()
-            + guard.size_bytes()
+            + auth.size_bytes()
     }
 
     /// A hash of the state: all keys with their values, revisions, versions and leases, what the state holds beside them,
     /// and the store's revision. Two stores with the same state have the same hash, whatever entries produced it. O(1).
     pub fn state_hash(&self) -> u128 {
-        let Self { deletions, leases, requests, guard, .. } = self;
-        let sums = [deletions.hash_sum(), leases.hash_sum(), requests.hash_sum(), guard.hash()];
+        let Self { tombstones, leases, requests, auth, .. } = self;
+        let sums = [tombstones.hash_sum(), leases.hash_sum(), requests.hash_sum(), auth.hash()];
         state_hash(sums.into_iter().fold(self.hash_sum, u128::wrapping_add), self.revision)
     }
 }

@@ -5,8 +5,9 @@ use lograft_types::{LeaseId, LogIndex, Revision};
 use proptest::prelude::*;
 
 use crate::{
-    AccessChange, Attachment, Checkpoint, Command, Compare, CompareTarget, KeyRange, KeyRight, Label, Once,
-    Op, Operand, Ordering, RemainingTtl, Resources, Revisions, Role, Selection, Signer, Sort, Txn,
+    AccessChange, Attachment, Checkpoint, Command, Compare, CompareTarget, KeyPermission, KeyRange, Label,
+    Op, Operand, Ordering, RemainingTtl, RequestId, Resources, Revisions, Role, Selection, Sort, Txn,
+    UserRef,
 };
 
 fn ranges(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = KeyRange> {
@@ -105,7 +106,7 @@ pub(crate) fn plain_commands() -> impl Strategy<Value = Command> {
         left_ms,
     });
     prop_oneof![
-        1 => (0..60_u64).prop_map(|through| Command::Forget { through: Revision::new(through) }),
+        1 => (0..60_u64).prop_map(|through| Command::CompactTombstones { through: Revision::new(through) }),
         3 => (leases(), 0..20_000_u64, prop::option::weighted(0.3, labels()))
             .prop_map(|(lease, ttl_ms, label)| Command::Grant { lease, ttl_ms, label }),
         1 => (leases(), prop::option::of(granted()))
@@ -128,15 +129,15 @@ fn tokens() -> impl Strategy<Value = String> {
 /// Some changes of the rights over these keys.
 fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChange> {
     let role = || prop::sample::select(vec!["r", "s"]).prop_map(str::to_owned);
-    let right = (prop_oneof![key, Just(Bytes::new())], any::<bool>(), any::<bool>())
-        .prop_map(|(prefix, read, write)| KeyRight { prefix, read, write });
+    let permission = (prop_oneof![key, Just(Bytes::new())], any::<bool>(), any::<bool>())
+        .prop_map(|(prefix, read, write)| KeyPermission { prefix, read, write });
     let switches = prop::array::uniform4(any::<bool>());
     let quota = prop_oneof![
         2 => Just(Resources::default()),
         1 => (0..4_u64, 0..90_u64, 0..3_u64)
             .prop_map(|(keys, bytes, leases)| Resources { keys, bytes, leases, watches: 0 }),
     ];
-    let of_role = (prop::collection::vec(right, 0..4), switches, quota).prop_map(
+    let role_settings = (prop::collection::vec(permission, 0..4), switches, quota).prop_map(
         |(keys, [operator, observer, backup, lease], quota)| Role {
             keys,
             operator,
@@ -149,7 +150,7 @@ fn access_changes(key: BoxedStrategy<Bytes>) -> impl Strategy<Value = AccessChan
     prop_oneof![
         3 => Just(AccessChange::Enable),
         1 => Just(AccessChange::Disable),
-        6 => (role(), of_role).prop_map(|(name, role)| AccessChange::SetRole { name, role }),
+        6 => (role(), role_settings).prop_map(|(name, role)| AccessChange::SetRole { name, role }),
         1 => role().prop_map(|name| AccessChange::RemoveRole { name }),
         6 => (users(), prop::collection::btree_set(role(), 0..3))
             .prop_map(|(name, roles)| AccessChange::SetUser { name, roles }),
@@ -177,22 +178,25 @@ pub(crate) fn history() -> impl Strategy<Value = Vec<Command>> {
         3 => plain_commands(),
         3 => access_changes(key().boxed()).prop_map(Command::Access),
     ];
-    let once = prop::option::weighted(0.2, (0..6_u64, prop::option::of(Just(Revision::new(1)))));
-    let command = (command, once).prop_map(|(command, once)| match once {
+    let request_id = prop::option::weighted(0.2, (0..6_u64, prop::option::of(Just(Revision::new(1)))));
+    let command = (command, request_id).prop_map(|(command, request_id)| match request_id {
         Some((id, issued)) if command.single_key().is_some() || matches!(command, Command::Txn(_)) => {
-            Command::Once(Once { id: format!("request {id}"), issued }, Box::new(command))
+            Command::Idempotent(RequestId { id: format!("request {id}"), issued }, Box::new(command))
         }
         _ => command,
     });
-    let signer = (users(), prop::option::weighted(0.3, tokens())).prop_map(|(user, token)| match token {
-        Some(token) => Signer::Token { user, token },
-        None => Signer::User(user),
+    let user_ref = (users(), prop::option::weighted(0.3, tokens())).prop_map(|(user, token)| match token {
+        Some(token) => UserRef::Token { user, token },
+        None => UserRef::User(user),
     });
-    let command = (command, prop::option::weighted(0.7, signer)).prop_map(|(command, signer)| match signer {
-        Some(signer) if !matches!(command, Command::Forget { .. } | Command::Checkpoint(_)) => {
-            Command::By(signer, Box::new(command))
-        }
-        _ => command,
-    });
+    let command =
+        (command, prop::option::weighted(0.7, user_ref)).prop_map(|(command, user_ref)| match user_ref {
+            Some(user_ref)
+                if !matches!(command, Command::CompactTombstones { .. } | Command::Checkpoint(_)) =>
+            {
+                Command::Authenticated(user_ref, Box::new(command))
+            }
+            _ => command,
+        });
     prop::collection::vec(command, 0..60)
 }

@@ -218,8 +218,8 @@ impl Txn {
 
     /// Everything that the transaction may change.
     fn changes(&self) -> Result<Vec<Mutation>, ChangedTwice> {
-        let mut changes = changes_of(&self.success)?;
-        changes.extend(changes_of(&self.failure)?);
+        let mut changes = collect_mutations(&self.success)?;
+        changes.extend(collect_mutations(&self.failure)?);
         Ok(changes)
     }
 }
@@ -231,7 +231,7 @@ struct Mutation {
 }
 
 /// The changes of operations that run one after another.
-fn changes_of(operations: &[Op]) -> Result<Vec<Mutation>, ChangedTwice> {
+fn collect_mutations(operations: &[Op]) -> Result<Vec<Mutation>, ChangedTwice> {
     let mut changes: Vec<Mutation> = Vec::new();
     for operation in operations {
         let more = match operation {

@@ -51,7 +51,7 @@ pub struct ChangeBatch {
     /// The changes. Those of one revision come together, unless this is a difference.
     pub changes: Vec<Arc<Change>>,
     /// This is a part of a difference: changes that did not last are missing, and their order is that of the keys.
-    pub is_difference: bool,
+    pub is_diff: bool,
     /// What was told before does not count any more: everything that is there follows.
     pub starts_over: bool,
     /// What the watcher knows now.
@@ -103,9 +103,9 @@ impl Watcher {
     }
 
     /// Nothing in the range has changed up to this revision since the watcher knew everything.
-    pub fn nothing_until(&mut self, revision: Revision) {
+    pub fn advance_to(&mut self, revision: Revision) {
         if self.position().is_whole() && revision > self.newest {
-            self.know(revision);
+            self.set_synced(revision);
         }
     }
 
@@ -120,7 +120,7 @@ impl Watcher {
             return WindowRead::Behind;
         }
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
-        let (mut told, mut revisions) = (known, 0);
+        let (mut delivered, mut revisions) = (known, 0);
         let mut rest = window.after(known).peekable();
         while size_bytes < max_bytes
             && revisions < MAX_REVISIONS
@@ -129,16 +129,16 @@ impl Watcher {
         {
             size_bytes += found.iter().map(|change| change.encoded_bytes()).sum::<usize>();
             changes.extend_from_slice(found);
-            (told, revisions) = (next.revision, revisions + 1);
+            (delivered, revisions) = (next.revision, revisions + 1);
             rest.next();
         }
         let is_all = rest.peek().is_none();
-        self.know(if is_all { told.max(window.present()) } else { told });
+        self.set_synced(if is_all { delivered.max(window.present()) } else { delivered });
         if !changes.is_empty() {
             let position = self.position();
             return WindowRead::ChangeBatch(ChangeBatch {
                 changes,
-                is_difference: false,
+                is_diff: false,
                 starts_over: false,
                 position,
             });
@@ -157,22 +157,22 @@ impl Watcher {
         if present < before.newest {
             return None;
         }
-        let forgotten = store.deletions().forgotten().unwrap_or(present);
-        if self.parts.iter().any(|part| part.known > UNKNOWN && part.known < forgotten) {
-            mark!(WatchStartedOver);
+        let compacted_through = store.tombstones().compacted_through().unwrap_or(present);
+        if self.parts.iter().any(|part| part.known > UNKNOWN && part.known < compacted_through) {
+            mark!(WatchReset);
             *self = Self::new(self.range.clone(), Position { complete: UNKNOWN, ..before });
         }
         let (mut changes, mut size_bytes) = (Vec::new(), 0);
         while size_bytes < max_bytes && self.parts[0].known < present {
             let Part { mut range, known } = self.parts.pop_front().expect("there is a part");
-            let mut difference = difference(store, known, range.clone()).peekable();
+            let mut diff = diff(store, known, range.clone()).peekable();
             while size_bytes < max_bytes
-                && let Some(change) = difference.next()
+                && let Some(change) = diff.next()
             {
                 size_bytes += change.encoded_bytes();
                 changes.push(Arc::new(change));
             }
-            if let Some(next) = difference.peek() {
+            if let Some(next) = diff.peek() {
                 let rest = KeyRange { start: next.key.clone(), end: range.end.replace(next.key.clone()) };
                 self.parts.push_front(Part { range: rest, known });
             }
@@ -183,19 +183,19 @@ impl Watcher {
         }
         self.newest = present;
         if self.parts[0].known == present {
-            self.know(present);
+            self.set_synced(present);
         }
         let starts_over = std::mem::take(&mut self.starts_over);
         // Whoever knows only a part must also hear when that was all.
         if changes.is_empty() && !starts_over && before.is_whole() {
             return None;
         }
-        mark!(DifferenceTold);
-        Some(ChangeBatch { changes, is_difference: true, starts_over, position: self.position() })
+        mark!(WatchDiffSent);
+        Some(ChangeBatch { changes, is_diff: true, starts_over, position: self.position() })
     }
 
     /// The whole range is known as of this revision.
-    fn know(&mut self, revision: Revision) {
+    fn set_synced(&mut self, revision: Revision) {
         self.newest = revision;
         self.parts.truncate(1);
         self.parts[0] = Part { range: self.range.clone(), known: revision };
@@ -203,7 +203,7 @@ impl Watcher {
 }
 
 /// The keys of a range that differ from what somebody knows, in order.
-fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
+fn diff(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<Item = Change> {
     let change = |key: &[u8], revision, stored: Option<&Arc<VersionedValue>>| Change {
         revision,
         key: Bytes::copy_from_slice(key),
@@ -214,12 +214,12 @@ fn difference(store: &Store, known: Revision, range: KeyRange) -> impl Iterator<
     // Whoever knows no key need not hear that it is gone. Someone who knows the empty store may have heard a part of a
     // difference already, before their connection broke.
     let knows_keys = known > UNKNOWN;
-    let mut gone = store.deletions().after(known, &range).take_while(move |_| knows_keys).peekable();
-    iter::from_fn(move || match (present.peek(), gone.peek()) {
-        (Some((key, _)), Some((gone_key, _))) if gone_key < key => {
-            gone.next().map(|(key, revision)| change(key, revision, None))
+    let mut deleted = store.tombstones().after(known, &range).take_while(move |_| knows_keys).peekable();
+    iter::from_fn(move || match (present.peek(), deleted.peek()) {
+        (Some((key, _)), Some((deleted_key, _))) if deleted_key < key => {
+            deleted.next().map(|(key, revision)| change(key, revision, None))
         }
-        (None, Some(_)) => gone.next().map(|(key, revision)| change(key, revision, None)),
+        (None, Some(_)) => deleted.next().map(|(key, revision)| change(key, revision, None)),
         (Some(_), _) | (None, None) => {
             present.next().map(|(key, stored)| change(key, stored.mod_revision, Some(stored)))
         }

@@ -22,7 +22,7 @@ const MAX_TOGETHER_BYTES: usize = 3 << 20;
 /// A revision is large if its changes take more than the window's bytes divided by this.
 ///
 /// So the window has at least 4096 revisions that are not large, whatever else changes.
-const LARGE_SHARE: usize = 8192;
+const LARGE_DIVISOR: usize = 8192;
 
 /// What a change takes in memory beside its key and its values: itself, and what surrounds those and their encoded form.
 const CHANGE_BYTES: usize = 400;
@@ -140,17 +140,17 @@ impl Window {
         let size_bytes = kept.all().iter().map(|change| change.memory_bytes()).sum();
         self.size_bytes += size_bytes;
         self.revisions.push_back(Changes { revision: self.present, size_bytes, kept });
-        if size_bytes > self.max_bytes / LARGE_SHARE {
+        if size_bytes > self.max_bytes / LARGE_DIVISOR {
             self.large.push_back(self.present);
             self.large_bytes += size_bytes;
         }
         while self.large_bytes > self.max_bytes / 2 {
             let oldest = self.large.pop_front().expect("it holds bytes");
-            let place = self.revisions.partition_point(|changes| changes.revision < oldest);
-            let changes = &mut self.revisions[place];
+            let index = self.revisions.partition_point(|changes| changes.revision < oldest);
+            let changes = &mut self.revisions[index];
             self.large_bytes -= changes.size_bytes;
             self.size_bytes -= changes.size_bytes;
-            changes.lose_contents(self.max_bytes / LARGE_SHARE);
+            changes.collapse_to_spans(self.max_bytes / LARGE_DIVISOR);
             self.size_bytes += changes.size_bytes;
         }
         while self.size_bytes > self.max_bytes {
@@ -229,21 +229,21 @@ impl RevisionChanges {
 
 impl Changes {
     /// Keeps only where something has changed, in about `max_bytes`: what is left is not large any more.
-    fn lose_contents(&mut self, max_bytes: usize) {
+    fn collapse_to_spans(&mut self, max_bytes: usize) {
         let changes = self.kept.all();
         let Some(longest) = changes.iter().map(|change| change.key.len()).max() else { return };
         let max_spans = (max_bytes / (size_of::<(Bytes, Bytes)>() + 2 * longest)).clamp(2, MAX_SPANS);
         // Neighbours are told apart where their keys have the least in common.
-        let in_common = |place: usize| {
-            let [one, next] = [place - 1, place].map(|place| &changes[place].key);
+        let in_common = |index: usize| {
+            let [one, next] = [index - 1, index].map(|index| &changes[index].key);
             one.iter().zip(next).take_while(|(one, next)| one == next).count()
         };
-        let mut cuts: Vec<_> = (1..changes.len()).map(|place| (in_common(place), place)).collect();
+        let mut cuts: Vec<_> = (1..changes.len()).map(|index| (in_common(index), index)).collect();
         if cuts.len() >= max_spans {
             cuts.select_nth_unstable(max_spans - 1);
             cuts.truncate(max_spans - 1);
         }
-        let mut cuts: Vec<_> = cuts.into_iter().map(|(_, place)| place).chain([0, changes.len()]).collect();
+        let mut cuts: Vec<_> = cuts.into_iter().map(|(_, index)| index).chain([0, changes.len()]).collect();
         cuts.sort_unstable();
         let span = |cut: &[usize]| (changes[cut[0]].key.clone(), changes[cut[1] - 1].key.clone());
         let spans: Vec<_> = cuts.windows(2).map(span).collect();

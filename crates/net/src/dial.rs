@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::resolver::{Lookup, Resolver};
 use super::{Stream, connect};
-use crate::wording::in_words;
+use crate::wording::format_rounded;
 
 /// The head start of each address over the next one (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -64,7 +64,7 @@ impl Target {
                 let timed_out = || {
                     io::Error::new(
                         ErrorKind::TimedOut,
-                        format!("no connection within {}", in_words(tcp_timeout)),
+                        format!("no connection within {}", format_rounded(tcp_timeout)),
                     )
                 };
                 return Err(handshake_error.or(tcp_error).unwrap_or_else(timed_out));

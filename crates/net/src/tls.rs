@@ -39,13 +39,13 @@ impl TlsFiles {
 
     /// Why a node may refuse the client's own certificate, as far as that can be told from here. A node only closes the
     /// connection.
-    pub fn own_defect(&self) -> Option<String> {
+    pub fn diagnose_client_cert(&self) -> Option<String> {
         let (Some(cacert), Some(cert)) = (&self.cacert, &self.cert) else { return None };
         let chain = certificates(cert).ok()?;
-        let (own, between) = chain.split_first()?;
-        let roots = Arc::new(authorities(cacert).ok()?);
+        let (own, intermediates) = chain.split_first()?;
+        let roots = Arc::new(load_ca_roots(cacert).ok()?);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().ok()?;
-        match verifier.verify_client_cert(own, between, UnixTime::now()) {
+        match verifier.verify_client_cert(own, intermediates, UnixTime::now()) {
             Err(Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
             )) => Some(format!("{} (--cert) has expired: make a new certificate", cert.display())),
@@ -64,11 +64,11 @@ impl TlsFiles {
             return Err("https:// needs the certificates of an authority to trust (--cacert)".to_owned());
         };
         let config = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
-        let config = config.expect("the provider has them").with_root_certificates(authorities(cacert)?);
+        let config = config.expect("the provider has them").with_root_certificates(load_ca_roots(cacert)?);
         let mut config = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => config
                 .with_client_auth_cert(certificates(cert)?, private_key(key)?)
-                .map_err(|error| misfit(cert, key, &error))?,
+                .map_err(|error| key_pair_error(cert, key, &error))?,
             (None, None) => config.with_no_client_auth(),
             _ => return Err("a certificate and its key belong together (--cert and --key)".to_owned()),
         };
@@ -135,7 +135,7 @@ pub fn check_unencrypted(path: &Path, pem: &[u8]) -> Result<(), String> {
 ///
 /// # Errors
 /// A sentence that names the file.
-pub fn authorities(path: &Path) -> Result<RootCertStore, String> {
+pub fn load_ca_roots(path: &Path) -> Result<RootCertStore, String> {
     root_store(path, certificates(path)?)
 }
 
@@ -152,7 +152,7 @@ pub fn root_store(path: &Path, certificates: Vec<CertificateDer<'static>>) -> Re
 }
 
 /// Why a certificate and a key cannot be used together.
-pub fn misfit(cert: &Path, key: &Path, error: &Error) -> String {
+pub fn key_pair_error(cert: &Path, key: &Path, error: &Error) -> String {
     match error {
         Error::InconsistentKeys(_) => {
             format!("{} is not the key of the certificate in {}", key.display(), cert.display())
@@ -170,8 +170,8 @@ fn unreadable(path: &Path, error: &impl fmt::Display) -> String {
 }
 
 /// Why a handshake with a node has failed.
-pub fn refusal(error: io::Error) -> io::Error {
-    let words = match error.get_ref().and_then(|error| error.downcast_ref()) {
+pub fn client_handshake_error(error: io::Error) -> io::Error {
+    let message = match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(Error::InvalidMessage(_)) => "the port does not speak TLS: use http://".to_owned(),
         // The signature is wrong if two authorities have the same name.
         Some(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature)) => {
@@ -180,13 +180,13 @@ pub fn refusal(error: io::Error) -> io::Error {
         Some(Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         )) => format!("the node's {EXPIRED}"),
-        _ => return explained(error),
+        _ => return explain_io_error(error),
     };
-    io::Error::other(words)
+    io::Error::other(message)
 }
 
 /// Rewords the error of a handshake with [`explain`], if it is about a certificate.
-pub fn explained(error: io::Error) -> io::Error {
+pub fn explain_io_error(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|error| error.downcast_ref()) {
         Some(invalid @ Error::InvalidCertificate(_)) => io::Error::other(explain(invalid)),
         _ => error,
@@ -197,7 +197,7 @@ pub fn explained(error: io::Error) -> io::Error {
 pub fn explain(error: &Error) -> String {
     use CertificateError as Invalid;
     let Error::InvalidCertificate(invalid) = error else { return error.to_string() };
-    let words = match invalid {
+    let message = match invalid {
         Invalid::Expired | Invalid::ExpiredContext { .. } => return format!("the {EXPIRED}"),
         Invalid::NotValidYet | Invalid::NotValidYetContext { .. } => {
             "the certificate is not valid yet: check the clocks"
@@ -230,5 +230,5 @@ pub fn explain(error: &Error) -> String {
         },
         _ => return error.to_string(),
     };
-    words.to_owned()
+    message.to_owned()
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 use tonic::Status;
 
 /// The server's message, or the cause of an error that arose on this side of the connection.
-pub fn of_status(status: &Status) -> String {
+pub fn status_message(status: &Status) -> String {
     match status.source() {
-        Some(source) => innermost(source),
+        Some(source) => root_cause(source),
         None if status.message().is_empty() => status.code().description().to_owned(),
         None => status.message().to_owned(),
     }
 }
 
 /// The innermost cause: "Connection refused" says more than "transport error".
-pub fn innermost(error: &(dyn StdError + 'static)) -> String {
+pub fn root_cause(error: &(dyn StdError + 'static)) -> String {
     causes(error).last().map_or_else(|| error.to_string(), ToString::to_string)
 }
 
@@ -26,7 +26,7 @@ pub fn causes<'a>(error: &'a (dyn StdError + 'static)) -> impl Iterator<Item = &
 }
 
 /// A duration for people, rounded: what is left of a timeout is seldom a round number.
-pub fn in_words(duration: Duration) -> String {
+pub fn format_rounded(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let round = if ms < 100 { ms.max(1) } else { (ms.saturating_add(50)) / 100 * 100 };
     humantime::format_duration(Duration::from_millis(round)).to_string()
@@ -39,12 +39,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_is_told_by_its_cause_and_never_as_debug_text() {
+    fn an_error_is_described_by_its_root_cause_not_debug_text() {
         let broken =
             Status::from_error(Box::new(io::Error::new(io::ErrorKind::BrokenPipe, "the pipe broke")));
         assert!(broken.to_string().contains("source: "), "what the library prints: {broken}");
-        assert_eq!(of_status(&broken), "the pipe broke");
-        assert_eq!(of_status(&Status::unavailable("no leader")), "no leader");
-        assert_eq!(of_status(&Status::unknown("")), "Unknown error");
+        assert_eq!(status_message(&broken), "the pipe broke");
+        assert_eq!(status_message(&Status::unavailable("no leader")), "no leader");
+        assert_eq!(status_message(&Status::unknown("")), "Unknown error");
     }
 }

@@ -11,7 +11,7 @@ use std::panic::AssertUnwindSafe;
 
 use lograft_kv::{Change, Outcome, RequestMark, Store};
 use lograft_raft::Raft;
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Revision, mark};
 
 use crate::cache::EntryCache;
@@ -164,7 +164,7 @@ impl Applier {
     /// Whether a request with an id may have been carried out.
     pub(crate) fn may_have_done(&self, request: &RequestMark) -> bool {
         // The index of the requests is with a long entry: without it, each look would go through all of them.
-        self.long_entry.is_some() || self.store.may_have_done(request)
+        self.long_entry.is_some() || self.store.may_have_applied(request)
     }
 
     /// What is under way, if anything.
@@ -240,7 +240,7 @@ impl Applier {
     pub(crate) fn loaded(&mut self, entries: Result<Vec<Entry>, String>) -> Result<Vec<Entry>, HaltReason> {
         let Some(PendingLoad { first, is_overtaken }) = self.loading.take() else { return Ok(Vec::new()) };
         if is_overtaken {
-            mark!(LoadOvertaken);
+            mark!(LoadSuperseded);
             return Ok(Vec::new());
         }
         mark!(EntriesLoaded);
@@ -269,7 +269,7 @@ impl Applier {
         }
         match entry.kind {
             EntryKind::Normal if self.store.is_long(&entry.payload, long_entry_keys) => {
-                mark!(LongEntryApart);
+                mark!(LargeEntryOffloaded);
                 // The clone stays here, to be read: it lacks the index of the requests, which takes long to make.
                 let clone = self.store.clone();
                 let store = std::mem::replace(&mut self.store, clone);
@@ -286,7 +286,7 @@ impl Applier {
             EntryKind::Configuration => {
                 self.store.skip(index);
                 // At the same entry on every node: this is a part of the replicated state.
-                self.store.remember_deletions();
+                self.store.enable_tombstones();
             }
         }
         Ok(Progress::Skipped)

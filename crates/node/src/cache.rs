@@ -68,8 +68,8 @@ impl EntryCache {
     /// The entry at this index.
     pub(crate) fn get(&self, index: LogIndex) -> Option<&Entry> {
         let first = self.entries.front()?.id.index;
-        let place = usize::try_from(index.distance_from(first)?).ok()?;
-        self.entries.get(place)
+        let offset = usize::try_from(index.distance_from(first)?).ok()?;
+        self.entries.get(offset)
     }
 
     /// Exactly these entries, if all of them are cached.
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_durable_is_never_evicted() {
+    fn entries_that_are_not_durable_are_never_evicted() {
         let mut cache = EntryCache::new(250);
         let entries: Vec<_> = (1..=10).map(|index| entry(1, index)).collect();
         cache.replace(&entries, LogIndex::ZERO);

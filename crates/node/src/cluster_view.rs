@@ -40,7 +40,7 @@ impl<'a> ClusterView<'a> {
     pub(crate) fn name_of(self, id: NodeId) -> &'a str {
         match self.memberships.members().iter().find(|member| member.id == id) {
             Some(member) => &member.name,
-            None => self.peers.introduction(id).map_or("?", |introduction| &introduction.name),
+            None => self.peers.handshake_info(id).map_or("?", |handshake_info| &handshake_info.name),
         }
     }
 
@@ -49,6 +49,6 @@ impl<'a> ClusterView<'a> {
         if member.id == self.id() {
             return self.config.feature_level;
         }
-        self.peers.introduction(member.id).map_or(member.feature_level, |said| said.feature_level)
+        self.peers.handshake_info(member.id).map_or(member.feature_level, |announced| announced.feature_level)
     }
 }

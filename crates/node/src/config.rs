@@ -4,8 +4,8 @@ use lograft_kv::Store;
 use lograft_raft as raft;
 use lograft_types::{EntryId, Identity, LogIndex, Member, Membership, level};
 
-use crate::database_file::SnapshotInfo;
 use crate::limits::Limits;
+use crate::snapshot_file::SnapshotInfo;
 
 /// The shortest timeout of the failure detector.
 ///
@@ -35,7 +35,7 @@ pub struct NodeConfig {
     pub listed_peers: Vec<(String, String)>,
     /// Whether peers prove who they are, with certificates. If they do, two leaders of one term stop the node, because one
     /// of them has forgotten a vote. If not, anybody can claim to lead, so the node refuses the second one.
-    pub peers_are_proved: bool,
+    pub peers_are_authenticated: bool,
     /// Whether it has a certificate for its peers, so that it reaches those at `https://`.
     pub has_peer_tls: bool,
     /// The feature level that it announces.
@@ -62,7 +62,7 @@ impl NodeConfig {
             is_restored: false,
             started_us: 0,
             listed_peers: Vec::new(),
-            peers_are_proved: true,
+            peers_are_authenticated: true,
             has_peer_tls: true,
             feature_level: level::CURRENT,
             limits: Limits::default(),
@@ -87,7 +87,7 @@ impl NodeConfig {
     ///
     /// A node that is busy counts real time. But a process that was stopped reads what clients have sent in the meantime only
     /// after it has woken up, and until then it must end no lease.
-    pub(crate) fn max_joined_ticks(&self) -> u32 {
+    pub(crate) fn max_coalesced_ticks(&self) -> u32 {
         (self.raft.election_timeout_ticks / 2).max(1)
     }
 

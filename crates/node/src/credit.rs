@@ -134,7 +134,7 @@ impl LogCredit {
             }
             Some(wanted) if cost <= wanted.bytes => Admission::Later,
             _ => {
-                mark!(CreditWanted);
+                mark!(LargerSegmentRequested);
                 self.wanted = Some(CreditRequest { bytes: cost, denials: self.denials, is_new: true });
                 Admission::Later
             }
@@ -176,7 +176,7 @@ impl LogCredit {
 
     /// The credit to ask the log for, if any. Called at the end of a turn: by then, every waiting entry has learned of
     /// a denial, and later entries ask anew.
-    pub(crate) fn take_wish(&mut self) -> Option<u64> {
+    pub(crate) fn take_request(&mut self) -> Option<u64> {
         let wanted = self.wanted.as_mut()?;
         if self.denials > wanted.denials {
             self.wanted = None;

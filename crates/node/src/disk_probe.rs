@@ -17,7 +17,7 @@ use crate::cluster_view::ClusterView;
 use crate::pending::WaiterId;
 
 /// A voter has so many election timeouts to flush the probe. After one, a node calls its own disk stuck.
-const PATIENCE_TIMEOUTS: u64 = 2;
+const PROBE_ELECTION_TIMEOUTS: u64 = 2;
 
 /// What the probe says about a change.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,10 +69,10 @@ impl DiskProbes {
         match cause {
             ChangeCause::Request(request) => {
                 let probe = self.for_requests.filter(|(after, _)| request <= *after);
-                judge(probe.map(|(_, probe)| probe), view, next)
+                evaluate_probe(probe.map(|(_, probe)| probe), view, next)
             }
             ChangeCause::Promotion => {
-                let result = judge(self.for_promotion, view, next);
+                let result = evaluate_probe(self.for_promotion, view, next);
                 if let Some(probe) = self.for_promotion.take_if(|_| matches!(result, ProbeResult::Failed(_)))
                 {
                     self.failed = probe.entry.index;
@@ -104,7 +104,7 @@ impl DiskProbes {
 }
 
 /// On a leader: judges a joint configuration. `probe`: the latest one since the change is wanted.
-fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
+fn evaluate_probe(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) -> ProbeResult {
     if next.outgoing() == Some(next.incoming()) {
         return ProbeResult::Passed;
     }
@@ -113,7 +113,10 @@ fn judge(probe: Option<DiskProbe>, view: ClusterView<'_>, next: &Configuration) 
     };
     match check_flushed(view, next, probe.entry.index) {
         Ok(()) => ProbeResult::Passed,
-        Err(_) if view.now_ms < probe.appended_ms + PATIENCE_TIMEOUTS * view.config.election_timeout_ms() => {
+        Err(_)
+            if view.now_ms
+                < probe.appended_ms + PROBE_ELECTION_TIMEOUTS * view.config.election_timeout_ms() =>
+        {
             ProbeResult::Open
         }
         Err(missing) => ProbeResult::Failed(missing),

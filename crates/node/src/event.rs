@@ -4,17 +4,17 @@ use bytes::Bytes;
 use lograft_kv::{Change, Outcome, Store};
 use lograft_raft::{ReplyTo, Response};
 use lograft_storage::LogReport;
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{
     Entry, EntryId, LeaseId, LogIndex, LogWrite, Member, MemberChange, Membership, NodeId, Revision, Term,
 };
 
 use crate::applier::{AppliedEntry, Load, LongEntry};
-use crate::database_file::SnapshotInfo;
 use crate::halt::HaltReason;
 use crate::peer::{Envelope, PeerMessage, PeerRequest, PeerResponse};
-use crate::peers::{Introduction, Process};
+use crate::peers::{HandshakeInfo, Process};
 use crate::request::{ClientRequest, ClientResponse, ClientToken, LeaseTime, RequestError};
+use crate::snapshot_file::SnapshotInfo;
 use crate::snapshots::{SnapshotOrder, Transfer};
 use crate::stale_directory::DiskWatermark;
 
@@ -75,7 +75,7 @@ pub enum Event {
         to: NodeId,
     },
     /// Bytes have arrived from a peer, though perhaps no whole request.
-    Heard {
+    PeerActivity {
         /// The peer.
         from: NodeId,
     },
@@ -84,7 +84,7 @@ pub enum Event {
         /// Who it says it is.
         from: NodeId,
         /// What it says about itself.
-        introduction: Introduction,
+        handshake_info: HandshakeInfo,
     },
     /// A message with a wrong envelope or form was refused before it reached the node.
     Refused,
@@ -93,7 +93,7 @@ pub enum Event {
         /// The node.
         from: NodeId,
         /// What it says about itself.
-        introduction: Introduction,
+        handshake_info: HandshakeInfo,
         /// What it has heard of this node's disk.
         watermark: DiskWatermark,
     },
@@ -132,8 +132,8 @@ pub enum Event {
     SnapshotWritten(Result<SnapshotInfo, String>),
     /// The entry of [`Effects::long_entry`] was applied.
     Applied(AppliedEntry),
-    /// The map in the database file of [`Effects::load_database`].
-    DatabaseLoaded {
+    /// The map in the database file of [`Effects::load_snapshot`].
+    SnapshotLoaded {
         /// Which file.
         id: SnapshotId,
         /// The map, whose state hash matches the file's; or why it cannot be loaded.
@@ -147,14 +147,14 @@ pub enum Event {
         term: Term,
     },
     /// A database file of this node is damaged or gone, as whoever read it has found.
-    FileDamaged {
+    SnapshotCorrupt {
         /// Which file.
         id: SnapshotId,
         /// What is wrong. It names the file.
         reason: String,
     },
     /// An entry that a peer needs is damaged in this node's log, or cannot be read.
-    EntryDamaged {
+    EntryCorrupt {
         /// The entry.
         index: LogIndex,
         /// What is wrong. It names the file.
@@ -277,11 +277,11 @@ pub struct Effects {
     /// [`Event::SnapshotWritten`]. One file at a time.
     pub snapshot: Option<SnapshotOrder>,
     /// Keep the database files with these indexes and remove all others, oldest first.
-    pub kept_files: Option<Vec<LogIndex>>,
+    pub retained_snapshots: Option<Vec<LogIndex>>,
     /// Apply this entry on another thread, and return the result as [`Event::Applied`].
     pub long_entry: Option<LongEntry>,
-    /// Load the map of this installed database file, and return it as [`Event::DatabaseLoaded`].
-    pub load_database: Option<SnapshotId>,
+    /// Load the map of this installed database file, and return it as [`Event::SnapshotLoaded`].
+    pub load_snapshot: Option<SnapshotId>,
     /// The map was replaced by that of an installed file, which is at this revision. What has changed in between is not
     /// known. It comes before `changes`.
     pub replaced: Option<Revision>,

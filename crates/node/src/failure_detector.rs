@@ -17,7 +17,7 @@ use crate::config::NodeConfig;
 
 /// Of ticks that come together, the detector counts no more than this: a node that was busy or paused has not read its
 /// connections meanwhile, so that time says nothing about the leader.
-pub(crate) const MAX_JOINED_TICKS: u32 = 4;
+pub(crate) const MAX_COALESCED_TICKS: u32 = 4;
 
 /// See the [module](self).
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl FailureDetector {
     }
 
     /// Bytes have arrived from a peer.
-    pub(crate) fn heard(&mut self, peer: NodeId) {
+    pub(crate) fn record_activity(&mut self, peer: NodeId) {
         if let Some(leader) = self.leader.as_mut().filter(|leader| leader.id == peer) {
             leader.silent_ticks = 0;
         }

@@ -18,11 +18,11 @@ fn needed_level(command: &Command) -> u32 {
     match command {
         #[cfg(test)]
         Command::Set { key, .. } if key == NEXT_LEVEL_KEY => level::CURRENT + 1,
-        Command::Once(_, command) | Command::By(_, command) => needed_level(command),
+        Command::Idempotent(_, command) | Command::Authenticated(_, command) => needed_level(command),
         Command::Set { .. }
         | Command::Delete { .. }
         | Command::Txn(_)
-        | Command::Forget { .. }
+        | Command::CompactTombstones { .. }
         | Command::Bump { .. }
         | Command::Grant { .. }
         | Command::Revoke { .. }

@@ -54,9 +54,9 @@ impl Forwarding {
         if !std::mem::take(&mut self.peers_wait) {
             return Vec::new();
         }
-        let of_peers =
+        let from_peers =
             pending.all_parked().filter(|(_, waiter)| matches!(waiter.operation.origin(), Origin::Peer(_)));
-        of_peers.map(|(id, _)| id).collect()
+        from_peers.map(|(id, _)| id).collect()
     }
 
     /// Notes who leads now, which may be this node.
@@ -113,7 +113,7 @@ impl Forwarding {
         if !self.is_refused {
             return usize::MAX;
         }
-        mark!(LeaderAsked);
+        mark!(LeaderProbed);
         usize::from(!std::mem::replace(&mut self.has_asked, true))
     }
 }
@@ -149,7 +149,7 @@ fn write_done(
             return Some(Reply::Applied { waiter, index: id.index, outcome });
         }
         Err(ForwardFailure::NotTaken) => {
-            mark!(AskedAgain);
+            mark!(RequestRetried);
             pending.delay(waiter);
             return None;
         }

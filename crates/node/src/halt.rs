@@ -38,7 +38,7 @@ pub enum HaltReason {
     #[error(
         "the database file up to entry {index} was installed, and cannot be loaded: {why}: check the disk"
     )]
-    UnreadableDatabase {
+    UnreadableSnapshot {
         /// The last entry that it covers.
         index: LogIndex,
         /// What is wrong.
@@ -78,7 +78,7 @@ pub enum HaltReason {
 
 impl HaltReason {
     /// Why the node must stop, if its log has failed.
-    pub fn of_log(report: &LogReport) -> Option<Self> {
+    pub fn from_log_report(report: &LogReport) -> Option<Self> {
         Some(match report.failed.clone()? {
             LogFailure::Broken(why) => Self::LogFailed(why),
             LogFailure::DirectoryLost(why) => Self::DirectoryLost(why),

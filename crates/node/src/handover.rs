@@ -12,12 +12,12 @@ use crate::request::RequestError;
 
 /// What the core last heard about this node's fitness to lead. An unfit leader hands over.
 #[derive(Debug, Default)]
-pub(crate) struct Fitness {
+pub(crate) struct Eligibility {
     is_loading: bool,
     is_disk_full: bool,
 }
 
-impl Fitness {
+impl Eligibility {
     /// The inputs that tell the core what has changed: whether the map is being loaded, and whether the disk is full.
     pub(crate) fn update(&mut self, loading: bool, full: bool) -> impl Iterator<Item = Input> + use<> {
         let before = std::mem::replace(self, Self { is_loading: loading, is_disk_full: full });
@@ -44,15 +44,19 @@ pub(crate) fn check_result(view: ClusterView<'_>, to: NodeId, leader: NodeId) ->
 }
 
 /// Why the core refuses to hand over to the node that was `asked` for, or to any, and what helps.
-pub(crate) fn in_words(view: ClusterView<'_>, asked: Option<NodeId>, refusal: HandoverRefusal) -> String {
+pub(crate) fn describe_refusal(
+    view: ClusterView<'_>,
+    asked: Option<NodeId>,
+    refusal: HandoverRefusal,
+) -> String {
     let name = asked.map_or_else(String::new, |id| view.name_of(id).to_owned());
     match refusal {
         HandoverRefusal::NotLeader => format!("{} does not lead", view.config.name),
-        HandoverRefusal::LeadsAlready => format!("{name} leads already"),
+        HandoverRefusal::AlreadyLeader => format!("{name} leads already"),
         HandoverRefusal::NotVoter => {
             format!("{name} has no vote: choose one of the voters that the status lists")
         }
-        HandoverRefusal::UnderWay { to } => {
+        HandoverRefusal::InProgress { to } => {
             format!("leadership is being handed over to {} already: try again later", view.name_of(to))
         }
         HandoverRefusal::Silent => {
@@ -67,7 +71,7 @@ pub(crate) fn in_words(view: ClusterView<'_>, asked: Option<NodeId>, refusal: Ha
                  about to stop"
             )
         }
-        HandoverRefusal::Nobody => {
+        HandoverRefusal::NoSuccessor => {
             "no other voter is running, up to date and able to write: see the status of each".to_owned()
         }
     }

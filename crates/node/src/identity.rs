@@ -13,7 +13,7 @@ use lograft_types::{LogIndex, Membership, NodeId, mark};
 
 use crate::cluster_view::ClusterView;
 use crate::peer::{Envelope, PeerRequest, Refusal};
-use crate::peers::Introduction;
+use crate::peers::HandshakeInfo;
 use crate::stale_directory::DiskWatermark;
 
 /// Checks that a message is for this node, and from the directory of a member or of a node that may be one.
@@ -42,34 +42,34 @@ pub(crate) fn check_leader(
         PeerRequest::Vote { .. } | PeerRequest::TimeoutNow { .. } => return Ok(()),
     };
     let known = view.raft.term_leader().filter(|leader| *leader != from && term == view.raft.term());
-    let Some(first) = known.filter(|_| !view.config.peers_are_proved) else { return Ok(()) };
+    let Some(first) = known.filter(|_| !view.config.peers_are_authenticated) else { return Ok(()) };
     mark!(SecondLeaderRefused);
     Err(Refusal::SecondLeader { term, first, second: from })
 }
 
 /// Checks a node that introduces itself against the committed members. Returns what this node has heard of its disk.
-pub(crate) fn meet(
+pub(crate) fn check_handshake(
     view: ClusterView<'_>,
     from: NodeId,
-    introduction: &Introduction,
+    handshake_info: &HandshakeInfo,
     watermark: &DiskWatermark,
 ) -> Result<DiskWatermark, Refusal> {
     // First: what a directory of another life knows of the node is of no use to it.
     if watermark.incarnation != 0 && watermark.incarnation != view.config.incarnation {
-        return Err(Refusal::OtherLife { name: view.config.name.clone() });
+        return Err(Refusal::StaleIncarnation { name: view.config.name.clone() });
     }
     let committed = view.committed();
-    if let Some(index) = committed.removal_of(from, introduction.added_index) {
+    if let Some(index) = committed.removal_index(from, handshake_info.added_index) {
         return Err(Refusal::Removed { node: from, index });
     }
-    check_pin(committed, from, introduction.incarnation)?;
-    let (level, needed) = (introduction.feature_level, committed.feature_level);
+    check_pin(committed, from, handshake_info.incarnation)?;
+    let (level, needed) = (handshake_info.feature_level, committed.feature_level);
     if level < needed {
-        return Err(Refusal::TooOld { name: introduction.name.clone(), level, needed });
+        return Err(Refusal::TooOld { name: handshake_info.name.clone(), level, needed });
     }
     let since_ms = view.now_ms.saturating_sub(view.config.election_timeout_ms());
-    if view.peers.runs_already(from, introduction.process(), since_ms) {
-        return Err(Refusal::RunsTwice { name: introduction.name.clone() });
+    if view.peers.is_duplicate_process(from, handshake_info.process(), since_ms) {
+        return Err(Refusal::DuplicateProcess { name: handshake_info.name.clone() });
     }
     Ok(view.peers.watermark(from, committed))
 }
@@ -80,8 +80,8 @@ pub(crate) fn removal_of(
     node: NodeId,
     added_index: Option<LogIndex>,
 ) -> Option<Refusal> {
-    let said = || view.peers.introduction(node).map(|said| said.added_index);
-    let index = removed_at(view, node, added_index.or_else(said))?;
+    let announced = || view.peers.handshake_info(node).map(|announced| announced.added_index);
+    let index = removed_at(view, node, added_index.or_else(announced))?;
     Some(Refusal::Removed { node, index })
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn removed_at(
     node: NodeId,
     added_index: Option<LogIndex>,
 ) -> Option<LogIndex> {
-    view.committed().removal_of(node, added_index?)
+    view.committed().removal_index(node, added_index?)
 }
 
 fn check_pin(committed: &Membership, from: NodeId, incarnation: u64) -> Result<(), Refusal> {

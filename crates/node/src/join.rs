@@ -14,14 +14,14 @@ pub struct Joiner<'a> {
     /// The incarnation of the directory; never 0.
     pub incarnation: u64,
     /// The cluster that it would found with the members it was started with; `None`: it only joins.
-    pub would_found: Option<ClusterId>,
+    pub bootstrap_cluster: Option<ClusterId>,
 }
 
 /// The judgement of a member on a new node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum JoinVerdict {
     /// It is one of the first members of this cluster, which is new.
-    MayFound,
+    MayBootstrap,
     /// It is known already.
     Known,
     /// The cluster waits for it.
@@ -31,18 +31,18 @@ pub enum Verdict {
 }
 
 /// Judges a new node by these members.
-pub fn judge(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> Verdict {
-    let Joiner { name, incarnation, would_found } = joiner;
+pub fn check_join(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> JoinVerdict {
+    let Joiner { name, incarnation, bootstrap_cluster } = joiner;
     // If two members have the same name, the earlier one is being removed.
     let named = members.members.iter().filter(|member| member.name == name);
     let Some(member) = named.max_by_key(|member| member.added_index) else {
-        return Verdict::Refused(format!(
+        return JoinVerdict::Refused(format!(
             "cluster {cluster} exists and does not wait for {name}: add it with `lograft member add {name} URL` first"
         ));
     };
     match member.incarnation {
         known if known != 0 && known != incarnation => {
-            let unbegun = if members.index == LogIndex::ZERO {
+            let bootstrap_hint = if members.index == LogIndex::ZERO {
                 "; if the cluster has never served, empty the directories of all its members instead"
             } else {
                 ""
@@ -55,18 +55,20 @@ pub fn judge(cluster: ClusterId, members: &Membership, joiner: Joiner<'_>) -> Ve
                  what they have, for a new cluster"
                     .to_owned()
             };
-            Verdict::Refused(format!(
+            JoinVerdict::Refused(format!(
                 "{name} is a member of cluster {cluster} with another data directory, whose promises an empty one does not \
-                 know: put that directory back, {otherwise}{unbegun} (docs/OPERATIONS.md, \"A data directory is gone\")"
+                 know: put that directory back, {otherwise}{bootstrap_hint} (docs/OPERATIONS.md, \"A data directory is gone\")"
             ))
         }
-        _ if members.index == LogIndex::ZERO && would_found == Some(cluster) => Verdict::MayFound,
-        0 if members.index == LogIndex::ZERO => Verdict::Refused(format!(
+        _ if members.index == LogIndex::ZERO && bootstrap_cluster == Some(cluster) => {
+            JoinVerdict::MayBootstrap
+        }
+        0 if members.index == LogIndex::ZERO => JoinVerdict::Refused(format!(
             "cluster {cluster} was founded with other settings: give {name} the --initial-cluster and \
              --initial-cluster-token of the others"
         )),
-        0 => Verdict::Awaited,
-        _ => Verdict::Known,
+        0 => JoinVerdict::Awaited,
+        _ => JoinVerdict::Known,
     }
 }
 
@@ -87,34 +89,38 @@ mod tests {
     }
 
     #[test]
-    fn a_new_directory_is_let_in_once_it_is_awaited_and_never_in_place_of_another() {
-        let judged = |index, pinned, name, would_found| {
-            judge(CLUSTER, &membership(index, pinned), Joiner { name, incarnation: 5, would_found })
+    fn a_new_directory_is_admitted_once_it_is_awaited_and_never_replaces_a_pinned_one() {
+        let verdict_for = |index, pinned, name, bootstrap_cluster| {
+            check_join(
+                CLUSTER,
+                &membership(index, pinned),
+                Joiner { name, incarnation: 5, bootstrap_cluster },
+            )
         };
-        assert_eq!(judged(0, 0, "n1", Some(CLUSTER)), Verdict::MayFound);
-        assert_eq!(judged(0, 5, "n1", Some(CLUSTER)), Verdict::MayFound);
+        assert_eq!(verdict_for(0, 0, "n1", Some(CLUSTER)), JoinVerdict::MayBootstrap);
+        assert_eq!(verdict_for(0, 5, "n1", Some(CLUSTER)), JoinVerdict::MayBootstrap);
         assert!(
-            matches!(judged(0, 6, "n1", Some(CLUSTER)), Verdict::Refused(_)),
+            matches!(verdict_for(0, 6, "n1", Some(CLUSTER)), JoinVerdict::Refused(_)),
             "another directory founds it"
         );
-        assert!(matches!(judged(0, 0, "n1", Some(ClusterId::new(8))), Verdict::Refused(_)));
-        assert!(matches!(judged(0, 0, "n1", None), Verdict::Refused(_)));
-        assert_eq!(judged(3, 0, "n1", None), Verdict::Awaited);
-        assert_eq!(judged(3, 5, "n1", None), Verdict::Known);
-        assert!(matches!(judged(3, 6, "n1", Some(CLUSTER)), Verdict::Refused(_)));
-        assert!(matches!(judged(3, 0, "n2", None), Verdict::Refused(_)));
+        assert!(matches!(verdict_for(0, 0, "n1", Some(ClusterId::new(8))), JoinVerdict::Refused(_)));
+        assert!(matches!(verdict_for(0, 0, "n1", None), JoinVerdict::Refused(_)));
+        assert_eq!(verdict_for(3, 0, "n1", None), JoinVerdict::Awaited);
+        assert_eq!(verdict_for(3, 5, "n1", None), JoinVerdict::Known);
+        assert!(matches!(verdict_for(3, 6, "n1", Some(CLUSTER)), JoinVerdict::Refused(_)));
+        assert!(matches!(verdict_for(3, 0, "n2", None), JoinVerdict::Refused(_)));
     }
 
     #[test]
-    fn nobody_is_advised_to_replace_a_member_without_which_there_is_no_majority() {
+    fn a_refusal_does_not_suggest_replacing_a_member_that_the_majority_needs() {
         for (voters, is_replaceable) in [(1, false), (2, false), (3, true), (4, true)] {
             let member =
                 |id: u64| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
             let mut members = Membership::first(&(1..=voters).map(member).collect::<Vec<_>>());
             members.index = LogIndex::new(3);
             members.members[0].incarnation = 6;
-            let joiner = Joiner { name: "n1", incarnation: 5, would_found: None };
-            let Verdict::Refused(why) = judge(CLUSTER, &members, joiner) else { panic!() };
+            let joiner = Joiner { name: "n1", incarnation: 5, bootstrap_cluster: None };
+            let JoinVerdict::Refused(why) = check_join(CLUSTER, &members, joiner) else { panic!() };
             assert_eq!(why.contains("member replace"), is_replaceable, "{voters}: {why}");
             assert!(why.contains("put that directory back"), "{why}");
         }

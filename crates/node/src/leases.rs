@@ -231,7 +231,7 @@ impl LeaseClock {
 
     /// The [revocation](Self::revocation) of this lease is in the log.
     pub(crate) fn revoked(&mut self, id: LeaseId) {
-        mark!(LeaseEnded);
+        mark!(LeaseExpired);
         self.tenure_mut().remove(id);
     }
 
@@ -254,10 +254,10 @@ impl LeaseClock {
         for &RemainingTtl { lease, granted, .. } in &checkpoint.leases {
             let timer = tenure.timers[&lease];
             if checkpoint.is_renewal() {
-                mark!(LeaseRenoted);
+                mark!(LeaseCheckpointCleared);
                 tenure.restart(lease, granted, timer.ttl_ms, index, config);
             } else {
-                mark!(LeaseNoted);
+                mark!(LeaseCheckpointed);
                 tenure.insert(lease, Timer { unlogged: None, ..timer });
             }
         }

@@ -21,7 +21,7 @@
 //! | `memberships`, `reconfiguration` | the configurations in the log, and the plans for the next one |
 //! | `peers` | what other nodes have said, and which ones to link with |
 //! | `handover` | whether this node is fit to lead |
-//! | `leases`, `deletion_expiry` | the clocks that the state machine lacks |
+//! | `leases`, `tombstone_expiry` | the clocks that the state machine lacks |
 //! | `operator_log` | what was logged last |
 //!
 //! Parts read the cluster through a `cluster_view`. `identity`, `stale_directory`, `join`, `disk_probe`, `feature_level`,
@@ -41,8 +41,6 @@ mod cluster_view;
 mod commit_monitor;
 mod config;
 mod credit;
-mod database_file;
-mod deletion_expiry;
 mod disk_probe;
 mod event;
 mod failure;
@@ -63,19 +61,20 @@ mod peers;
 mod pending;
 mod reconfiguration;
 mod request;
+mod snapshot_file;
 mod snapshots;
 mod stale_directory;
 mod status;
+mod tombstone_expiry;
 mod write_blocker;
 
 pub use applier::{AppliedEntry, Load, LongEntry};
 pub use config::{NodeConfig, StartState};
-pub use database_file::{SnapshotInfo, database_lines, database_writer, load, verify};
 pub use event::{
     Effects, Event, Forward, ForwardFailure, ForwardId, ForwardRequest, ForwardResponse, ForwardToken,
 };
 pub use halt::HaltReason;
-pub use join::{Joiner, Verdict, judge};
+pub use join::{JoinVerdict, Joiner, check_join};
 pub use limits::Limits;
 pub use lograft_raft::RoleName;
 pub use node::Node;
@@ -85,11 +84,12 @@ pub use peer::{
     AppendRequest, Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, PeerResult,
     Refusal,
 };
-pub use peers::{Introduction, MAX_INTRODUCTION_BYTES, Process};
+pub use peers::{HandshakeInfo, MAX_HANDSHAKE_BYTES, Process};
 pub use request::{
     ClientRequest, ClientResponse, ClientToken, Consistency, Header, LeaseTime, MemberStatus, RequestError,
     ResponseBody, Status,
 };
-pub use snapshots::{KEPT_FILES, SnapshotOrder, Transfer};
+pub use snapshot_file::{SnapshotInfo, load, snapshot_lines, snapshot_writer, verify};
+pub use snapshots::{RETAINED_SNAPSHOTS, SnapshotOrder, Transfer};
 pub use stale_directory::DiskWatermark;
 pub use write_blocker::WriteBlocker;

@@ -104,7 +104,7 @@ pub struct Limits {
     /// Milliseconds.
     ///
     /// A week: somebody who was on holiday finds their program up to date.
-    pub deletions_age_ms: u64,
+    pub tombstone_retention_ms: u64,
     /// By how much the clock of one machine may be faster than that of another. Leaders keep leases for longer than their
     /// holders rely on them, by this share.
     ///
@@ -141,7 +141,7 @@ impl Default for Limits {
             max_turn_bytes: MIB,
             entry_cache_bytes: 16 * MIB,
             promote_after_ms: 2_000,
-            deletions_age_ms: 7 * 24 * 3_600_000,
+            tombstone_retention_ms: 7 * 24 * 3_600_000,
             clock_drift_percent: 1,
         }
     }

@@ -124,7 +124,8 @@ pub(crate) fn configuration(membership: &Membership) -> Configuration {
 }
 
 /// The names of these members, separated by commas.
-pub(crate) fn names(of: &Membership, ids: &[NodeId]) -> String {
-    let names: Vec<_> = ids.iter().filter_map(|id| of.member(*id)).map(|member| &*member.name).collect();
+pub(crate) fn names(membership: &Membership, ids: &[NodeId]) -> String {
+    let names: Vec<_> =
+        ids.iter().filter_map(|id| membership.member(*id)).map(|member| &*member.name).collect();
     names.join(",")
 }

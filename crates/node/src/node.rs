@@ -39,23 +39,23 @@ use crate::cache::EntryCache;
 use crate::commit_monitor::CommitMonitor;
 use crate::config::{NodeConfig, StartState};
 use crate::credit::LogCredit;
-use crate::deletion_expiry::DeletionExpiry;
 use crate::event::{Effects, Event, ForwardId};
 use crate::failure::refuse;
-use crate::failure_detector::{FailureDetector, MAX_JOINED_TICKS};
+use crate::failure_detector::{FailureDetector, MAX_COALESCED_TICKS};
 use crate::forwarding::Forwarding;
-use crate::handover::Fitness;
+use crate::handover::Eligibility;
 use crate::leases::LeaseClock;
 use crate::memberships::Memberships;
 use crate::operator_log::OperatorLog;
 use crate::peer::Refusal;
-use crate::peers::{Introduction, Peers};
+use crate::peers::{HandshakeInfo, Peers};
 use crate::pending::Pending;
 use crate::reconfiguration::Reconfiguration;
 use crate::request::{ClientToken, Header, Status};
 use crate::snapshots::Snapshots;
 use crate::stale_directory::DiskWatermark;
 use crate::status::{is_pinned, member_status};
+use crate::tombstone_expiry::TombstoneExpiry;
 use crate::{failure, identity};
 
 /// A node. See the [crate].
@@ -74,9 +74,9 @@ pub struct Node {
     peers: Peers,
     detector: FailureDetector,
     commit_monitor: CommitMonitor,
-    fitness: Fitness,
+    eligibility: Eligibility,
     lease_clock: LeaseClock,
-    deletion_expiry: DeletionExpiry,
+    tombstone_expiry: TombstoneExpiry,
     operator_log: OperatorLog,
 }
 
@@ -95,7 +95,7 @@ impl Node {
         let core = lograft_raft::Config { added_index: config.added_index, ..config.raft.clone() };
         let raft = Raft::new(core, recovered.hard_state, log, recovered.committed, config.seed);
         if config.added_index > LogIndex::ZERO && raft.hard_state() == HardState::default() {
-            mark!(JoinerStarted);
+            mark!(JoiningNodeStarted);
         }
         Self {
             cache: EntryCache::new(config.limits.entry_cache_bytes),
@@ -109,9 +109,9 @@ impl Node {
             peers: Peers::new(config.identity.node),
             detector: FailureDetector::default(),
             commit_monitor: CommitMonitor::default(),
-            fitness: Fitness::default(),
+            eligibility: Eligibility::default(),
             lease_clock: LeaseClock::default(),
-            deletion_expiry: DeletionExpiry::default(),
+            tombstone_expiry: TombstoneExpiry::default(),
             operator_log: OperatorLog::new(&raft),
             config,
             raft,
@@ -141,9 +141,9 @@ impl Node {
             }
         }
         if has_ticked {
-            self.measure_leases(&mut effects);
+            self.tick_leases(&mut effects);
         }
-        self.update_fitness(&mut effects);
+        self.update_eligibility(&mut effects);
         self.dispatch(&mut effects);
         self.operator_log.check_handover(view!(self));
         effects
@@ -165,7 +165,7 @@ impl Node {
             self.applier.commit(),
             self.raft.leader(),
         );
-        effects.wanted_credit_bytes = self.credit.take_wish();
+        effects.wanted_credit_bytes = self.credit.take_request();
     }
 
     fn on_event(&mut self, event: Event, effects: &mut Effects) {
@@ -187,7 +187,7 @@ impl Node {
                 self.detect_failure(effects);
             }
             // A peer is alive.
-            Event::Heard { from } => self.on_heard(from, effects),
+            Event::PeerActivity { from } => self.on_peer_activity(from, effects),
             // The messages on their way to a peer are lost.
             Event::LinkLost { to } => {
                 self.peers.disconnected(to);
@@ -200,14 +200,14 @@ impl Node {
             }
             Event::Unreachable { to } => self.detector.set_reachable(to, false),
             // Two processes run with one data directory.
-            Event::CopyRefused { from, introduction } => {
-                self.peers.remember_copy(from, introduction, self.pending.now_ms());
+            Event::CopyRefused { from, handshake_info } => {
+                self.peers.remember_copy(from, handshake_info, self.pending.now_ms());
             }
             // An edge refused a message; it is counted here with all others.
             Event::Refused => self.peers.count_refused(),
             // A node introduces itself.
-            Event::Handshake { from, introduction, watermark } => {
-                self.on_handshake(from, introduction, &watermark, effects);
+            Event::Handshake { from, handshake_info, watermark } => {
+                self.on_handshake(from, handshake_info, &watermark, effects);
             }
             // A request from a client.
             Event::Client { token, request, timeout_ms } => {
@@ -226,16 +226,18 @@ impl Node {
             // A database file was written.
             Event::SnapshotWritten(result) => self.on_snapshot_written(result, effects),
             // The map of an installed database file was loaded, or could not be.
-            Event::DatabaseLoaded { id, store } => self.on_database_loaded(id, store, effects),
+            Event::SnapshotLoaded { id, store } => self.on_snapshot_loaded(id, store, effects),
             // A peer did not get a database file.
             Event::TransferFailed { to, term } => self.on_transfer_failed(to, term, effects),
             // A database file of this node is of no use.
-            Event::FileDamaged { id, reason } => self.snapshots.file_damaged(id, &reason, &self.config),
+            Event::SnapshotCorrupt { id, reason } => {
+                self.snapshots.snapshot_corrupt(id, &reason, &self.config)
+            }
             // The log lacks an entry that a peer needs.
-            Event::EntryDamaged { index, reason } => self.on_entry_damaged(index, reason, effects),
+            Event::EntryCorrupt { index, reason } => self.on_entry_corrupt(index, reason, effects),
             // This node is no longer a member.
             Event::Removed { index } => {
-                mark!(RemovalTold);
+                mark!(RemovalReported);
                 effects.removed = Some(index);
             }
             // This node has taken the place of another cluster's member.
@@ -248,11 +250,11 @@ impl Node {
     }
 
     fn on_ticks(&mut self, count: u32, effects: &mut Effects) {
-        for joined in 0..count.min(self.config.max_joined_ticks()) {
+        for joined in 0..count.min(self.config.max_coalesced_ticks()) {
             if joined < self.config.max_core_ticks() {
                 self.step(Input::Tick, StepPayloads::Nothing, effects);
             }
-            if joined < MAX_JOINED_TICKS {
+            if joined < MAX_COALESCED_TICKS {
                 self.detector.tick();
                 self.detect_failure(effects);
             }
@@ -270,7 +272,7 @@ impl Node {
         self.raise_feature_level(effects);
         self.snapshots.tick(self.pending.now_ms(), self.config.tick_ms);
         effects.committed = self.applier.record_commit().or(effects.committed);
-        self.expire_deletions(effects);
+        self.expire_tombstones(effects);
         self.operator_log.tick(view!(self));
     }
 
@@ -295,7 +297,7 @@ impl Node {
     }
 
     /// The map as of the last entry that was applied; `None` while that of an installed file is being loaded.
-    pub fn present_store(&self) -> Option<&Store> {
+    pub fn loaded_store(&self) -> Option<&Store> {
         (!self.applier.is_replacing()).then(|| self.store())
     }
 
@@ -305,7 +307,7 @@ impl Node {
     }
 
     /// The node's place in the cluster's history, as of the last entry that it has applied.
-    pub fn present(&self) -> Header {
+    pub fn current_header(&self) -> Header {
         self.header(self.store().revision())
     }
 
@@ -331,13 +333,13 @@ impl Node {
     /// If it means another data directory than this one. If the node was removed, or its feature level is too low. If the
     /// member with its id has another data directory, or if another process with the same directory was heard within an
     /// election timeout, or is linked with this node.
-    pub fn meet(
+    pub fn check_handshake(
         &self,
         from: NodeId,
-        introduction: &Introduction,
+        handshake_info: &HandshakeInfo,
         watermark: &DiskWatermark,
     ) -> Result<DiskWatermark, Refusal> {
-        identity::meet(view!(self), from, introduction, watermark)
+        identity::check_handshake(view!(self), from, handshake_info, watermark)
     }
 
     /// What a node has to hear if it was removed. `added_index`: the entry that added it; `None`: as it has said in a handshake.
@@ -385,8 +387,8 @@ impl Node {
             keys: self.store().len() as u64,
             leases: self.store().lease_count() as u64,
             log_size_bytes: self.credit.log_size_bytes(),
-            database_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
-            database_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
+            snapshot_index: self.snapshots.newest().map_or(LogIndex::ZERO, |file| file.last.index),
+            snapshot_size_bytes: self.snapshots.newest().map_or(0, |file| file.size_bytes),
             pending_requests: self.pending.len() as u64,
             refused_messages: self.peers.refused_messages(),
             disk_full: self.credit.disk_full(),

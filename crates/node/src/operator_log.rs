@@ -10,7 +10,7 @@ use crate::handover;
 use crate::memberships::names;
 
 /// An election takes one or two election timeouts. After this many without a leader, something is preventing one.
-const WORRYING_ELECTION_TIMEOUTS: u32 = 5;
+const LEADERLESS_WARN_TIMEOUTS: u32 = 5;
 
 /// What was logged last, so that each state is logged once.
 #[derive(Debug)]
@@ -23,13 +23,13 @@ pub(crate) struct OperatorLog {
     /// The successor at the end of the last turn.
     successor: Option<NodeId>,
     /// This node leads although it cannot write.
-    is_unfit_leader: bool,
+    is_ineligible_leader: bool,
 }
 
 impl OperatorLog {
     pub(crate) fn new(raft: &Raft) -> Self {
         let role = (raft.role(), raft.term());
-        Self { role, leaderless_ticks: 0, second_leader: None, successor: None, is_unfit_leader: false }
+        Self { role, leaderless_ticks: 0, second_leader: None, successor: None, is_ineligible_leader: false }
     }
 
     /// The role, the term or the leader has changed.
@@ -55,17 +55,17 @@ impl OperatorLog {
     /// A tick has passed. Logs when this node has known no leader for long, and when it knows one again.
     pub(crate) fn tick(&mut self, view: ClusterView<'_>) {
         let ticks = self.leaderless_ticks;
-        let worrying_ticks = WORRYING_ELECTION_TIMEOUTS * view.config.raft.election_timeout_ticks;
+        let warn_ticks = LEADERLESS_WARN_TIMEOUTS * view.config.raft.election_timeout_ticks;
         let waited_ms = u64::from(ticks) * view.config.tick_ms;
         if let Some(leader) = view.raft.leader() {
             self.leaderless_ticks = 0;
-            if ticks >= worrying_ticks {
+            if ticks >= warn_ticks {
                 info!(node = %view.config.name, leader = view.name_of(leader), waited_ms, "there is a leader again");
             }
             return;
         }
         self.leaderless_ticks = ticks.saturating_add(1);
-        if ticks == worrying_ticks {
+        if ticks == warn_ticks {
             warn!(
                 node = %view.config.name,
                 waited_ms,
@@ -86,15 +86,15 @@ impl OperatorLog {
     }
 
     /// Warns if this node keeps leading although it cannot write.
-    pub(crate) fn check_fitness(&mut self, view: ClusterView<'_>, is_disk_full: bool) {
+    pub(crate) fn check_eligibility(&mut self, view: ClusterView<'_>, is_disk_full: bool) {
         let raft = view.raft;
         let stays = raft.takes_proposals() && !raft.waits_to_hand_over();
-        let is_unfit = stays && !raft.can_write();
-        if std::mem::replace(&mut self.is_unfit_leader, is_unfit) || !is_unfit {
+        let is_ineligible = stays && !raft.can_write();
+        if std::mem::replace(&mut self.is_ineligible_leader, is_ineligible) || !is_ineligible {
             return;
         }
         let what = if is_disk_full { "is full" } else { "does not finish a flush" };
-        let why = raft.successor().err().map(|refusal| handover::in_words(view, None, refusal));
+        let why = raft.successor().err().map(|refusal| handover::describe_refusal(view, None, refusal));
         warn!(
             node = %view.config.name,
             why = why.unwrap_or_default(),

@@ -11,9 +11,9 @@ use lograft_types::{
     Membership, NodeId, Term,
 };
 
-use crate::database_file::SnapshotInfo;
 use crate::limits::LARGEST_COMMAND_BYTES;
 use crate::memberships::{configuration, decode};
+use crate::snapshot_file::SnapshotInfo;
 
 /// The sender and the recipient of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,7 +129,7 @@ pub enum Refusal {
     },
     /// It is meant for another node.
     #[error("refused: this is node {ours}, the message is for node {theirs}: check the peer URLs")]
-    OtherAddressee {
+    OtherRecipient {
         /// This node.
         ours: NodeId,
         /// Whom the message is for.
@@ -141,7 +141,7 @@ pub enum Refusal {
         "refused: the message is for {name} with another data directory: the one here is of another life of the cluster. \
          If it is the older one, delete it"
     )]
-    OtherLife {
+    StaleIncarnation {
         /// This node.
         name: String,
     },
@@ -196,7 +196,7 @@ pub enum Refusal {
         "refused: two processes run as {name} with copies of one data directory, and the cluster goes on with the other one: \
          stop the one that is refused for good, and delete its directory; but wait a minute if it has just started again"
     )]
-    RunsTwice {
+    DuplicateProcess {
         /// The member.
         name: String,
     },
@@ -227,7 +227,7 @@ pub enum Refusal {
     #[error(
         "refused: the message from {from} names {named} as leader or candidate: a node speaks only for itself"
     )]
-    SpeaksForAnother {
+    SenderMismatch {
         /// The sender.
         from: NodeId,
         /// The leader or candidate that it names.
@@ -248,7 +248,7 @@ pub enum Refusal {
     #[error(
         "refused: entry {found} cannot follow {before} in a message of term {term}: indexes must rise by one, terms must not fall or exceed the message's"
     )]
-    NoSequence {
+    OutOfSequence {
         /// The entry, or `prev`, before it.
         before: EntryId,
         /// The entry that does not fit.
@@ -260,7 +260,7 @@ pub enum Refusal {
     #[error(
         "refused: entry {id} is of kind {kind:?} with {size_bytes} bytes (the limit is {limit_bytes}), which this version does not accept: do all nodes run the same version?"
     )]
-    UnfitEntry {
+    InvalidEntry {
         /// Which entry.
         id: EntryId,
         /// Its kind.
@@ -272,7 +272,7 @@ pub enum Refusal {
     },
     /// The node needs this database file, and does not have it.
     #[error("refused: this node needs the database file up to entry {0}, which it has not received")]
-    FileWanted(LogIndex),
+    SnapshotNeeded(LogIndex),
     /// A field has a value without a meaning in the protocol.
     #[error("refused: {0}")]
     Malformed(String),
@@ -293,7 +293,7 @@ impl Envelope {
             return Err(Refusal::OtherCluster { ours: identity.cluster, theirs: self.cluster });
         }
         if self.to != identity.node {
-            return Err(Refusal::OtherAddressee { ours: identity.node, theirs: self.to });
+            return Err(Refusal::OtherRecipient { ours: identity.node, theirs: self.to });
         }
         if self.from == identity.node || self.from == NodeId::new(0) {
             return Err(Refusal::ImpossibleSender(self.from));
@@ -318,31 +318,35 @@ impl PeerRequest {
     pub fn check(&self, from: NodeId) -> Result<(), Refusal> {
         match self {
             Self::Append(append) => {
-                speaks_for_itself(from, append.leader)?;
+                check_claimed_sender(from, append.leader)?;
                 plausible_term(append.term)?;
                 append.check_sequence()?;
                 append.entries.iter().try_for_each(check_payload)
             }
             Self::Vote { candidate, vote } => {
-                speaks_for_itself(from, *candidate)?;
+                check_claimed_sender(from, *candidate)?;
                 plausible_term(vote.term)?;
                 plausible("last_log_index", vote.last.index.get())?;
                 plausible("last_log_term", vote.last.term.get())
             }
             Self::TimeoutNow { leader, request } => {
-                speaks_for_itself(from, *leader)?;
+                check_claimed_sender(from, *leader)?;
                 plausible_term(request.term)?;
                 plausible("last_log_index", request.last.index.get())?;
                 plausible("last_log_term", request.last.term.get())
             }
             Self::Install(install) => {
-                speaks_for_itself(from, install.leader)?;
+                check_claimed_sender(from, install.leader)?;
                 plausible_term(install.term)?;
                 let last = install.file.last;
                 plausible("snapshot_index", last.index.get())?;
                 if last.index == LogIndex::ZERO || last.term == Term::ZERO || last.term > install.term {
                     let found = last;
-                    return Err(Refusal::NoSequence { before: EntryId::ORIGIN, found, term: install.term });
+                    return Err(Refusal::OutOfSequence {
+                        before: EntryId::ORIGIN,
+                        found,
+                        term: install.term,
+                    });
                 }
                 if install.file.id.index != last.index {
                     let id = install.file.id.index;
@@ -393,10 +397,10 @@ impl AppendRequest {
     fn check_sequence(&self) -> Result<(), Refusal> {
         plausible("prev_log_index", self.prev.index.get())?;
         plausible("leader_commit", self.commit.get())?;
-        let no_sequence = |before, found| Refusal::NoSequence { before, found, term: self.term };
+        let out_of_sequence = |before, found| Refusal::OutOfSequence { before, found, term: self.term };
         let origin = self.prev.index == LogIndex::ZERO;
         if self.prev.term > self.term || origin != (self.prev.term == Term::ZERO) {
-            return Err(no_sequence(EntryId::ORIGIN, self.prev));
+            return Err(out_of_sequence(EntryId::ORIGIN, self.prev));
         }
         let mut before = self.prev;
         for entry in &self.entries {
@@ -404,7 +408,7 @@ impl AppendRequest {
             let rises = found.index == before.index.next();
             let in_term = before.term <= found.term && found.term <= self.term && found.term != Term::ZERO;
             if !(rises && in_term) {
-                return Err(no_sequence(before, found));
+                return Err(out_of_sequence(before, found));
             }
             before = found;
         }
@@ -412,8 +416,8 @@ impl AppendRequest {
     }
 }
 
-fn speaks_for_itself(from: NodeId, named: NodeId) -> Result<(), Refusal> {
-    if from == named { Ok(()) } else { Err(Refusal::SpeaksForAnother { from, named }) }
+fn check_claimed_sender(from: NodeId, named: NodeId) -> Result<(), Refusal> {
+    if from == named { Ok(()) } else { Err(Refusal::SenderMismatch { from, named }) }
 }
 
 fn plausible_term(term: Term) -> Result<(), Refusal> {
@@ -446,7 +450,7 @@ fn check_payload(entry: &Entry) -> Result<(), Refusal> {
     if size_bytes <= limit_bytes {
         return Ok(());
     }
-    Err(Refusal::UnfitEntry { id: entry.id, kind: entry.kind, size_bytes, limit_bytes })
+    Err(Refusal::InvalidEntry { id: entry.id, kind: entry.kind, size_bytes, limit_bytes })
 }
 
 /// A message for a peer, as the node hands it out.

@@ -27,7 +27,7 @@ use crate::stale_directory::DiskWatermark;
 /// The most introductions kept from nodes that are neither members nor the leader.
 ///
 /// 16: a configuration that lags lacks only the few members that were added since.
-const MAX_OUTSIDERS: usize = 16;
+const MAX_NON_MEMBERS: usize = 16;
 
 /// The most URLs at which a peer is looked for. Each of those that are wrong can take a second.
 const MAX_PEER_URLS: usize = 8;
@@ -35,14 +35,14 @@ const MAX_PEER_URLS: usize = 8;
 /// The largest introduction that is kept, in bytes of its name and its URLs.
 ///
 /// 16 KiB: 32 URLs of the greatest length that a configuration allows.
-pub const MAX_INTRODUCTION_BYTES: usize = 16 << 10;
+pub const MAX_HANDSHAKE_BYTES: usize = 16 << 10;
 
 /// How long a copy of a data directory is reported after it was refused: it tries again several times in a second.
 const COPY_MS: u64 = 5000;
 
 /// What a node says about itself in a handshake.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Introduction {
+pub struct HandshakeInfo {
     /// Its name.
     pub name: String,
     /// The URLs at which clients reach it.
@@ -61,7 +61,7 @@ pub struct Introduction {
     pub has_peer_tls: bool,
 }
 
-impl Introduction {
+impl HandshakeInfo {
     /// The process that says this.
     pub fn process(&self) -> Process {
         Process { incarnation: self.incarnation, run_id: self.run_id }
@@ -80,11 +80,11 @@ impl Introduction {
     }
 
     /// Whether it is small enough to be kept, and plain enough to be logged.
-    pub(crate) fn is_fit(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         let texts = || self.client_urls.iter().chain(&self.peer_urls).chain([&self.name]);
         // An empty URL takes space, too.
         let size_bytes: usize = texts().map(|text| text.len() + size_of::<String>()).sum();
-        size_bytes <= MAX_INTRODUCTION_BYTES && !texts().any(|text| text.contains(char::is_control))
+        size_bytes <= MAX_HANDSHAKE_BYTES && !texts().any(|text| text.contains(char::is_control))
     }
 }
 
@@ -93,7 +93,7 @@ impl Introduction {
 pub struct Process {
     /// The incarnation of its data directory.
     pub incarnation: u64,
-    /// See [`Introduction::run_id`].
+    /// See [`HandshakeInfo::run_id`].
     pub run_id: u64,
 }
 
@@ -107,14 +107,14 @@ impl Process {
 /// A process that was refused, because it runs with a copy of a member's data directory.
 #[derive(Debug)]
 struct RefusedProcess {
-    introduction: Introduction,
+    handshake_info: HandshakeInfo,
     refused_ms: u64,
 }
 
 /// See the [module](self).
 #[derive(Debug)]
 pub(crate) struct Peers {
-    introductions: BTreeMap<NodeId, PeerRecord>,
+    records: BTreeMap<NodeId, PeerRecord>,
     /// The processes to which this node has links.
     links: BTreeMap<NodeId, Process>,
     /// The last copy of each node's directory.
@@ -138,17 +138,17 @@ pub(crate) struct Peers {
 /// An introduction, and the number of the handshake that brought it.
 #[derive(Debug)]
 struct PeerRecord {
-    introduction: Introduction,
+    handshake_info: HandshakeInfo,
     handshake: u64,
     watermark: DiskWatermark,
     /// When it last said anything; `None` once a connection with it has broken.
-    last_heard_ms: Option<u64>,
+    last_contact_ms: Option<u64>,
 }
 
 impl Peers {
     pub(crate) fn new(this: NodeId) -> Self {
         Self {
-            introductions: BTreeMap::new(),
+            records: BTreeMap::new(),
             links: BTreeMap::new(),
             copies: BTreeMap::new(),
             handshakes: 0,
@@ -162,38 +162,39 @@ impl Peers {
     }
 
     /// What this node has said about itself.
-    pub(crate) fn introduction(&self, id: NodeId) -> Option<&Introduction> {
-        self.introductions.get(&id).map(|known| &known.introduction)
+    pub(crate) fn handshake_info(&self, id: NodeId) -> Option<&HandshakeInfo> {
+        self.records.get(&id).map(|known| &known.handshake_info)
     }
 
     /// A node introduces itself. It need not be a member here: a later configuration may have added it.
-    pub(crate) fn introduce(
+    pub(crate) fn record_handshake(
         &mut self,
         id: NodeId,
-        mut introduction: Introduction,
+        mut handshake_info: HandshakeInfo,
         memberships: &Memberships,
     ) {
         self.handshakes += 1;
         // It was no copy, but a node that had started again before its end was noticed here.
-        if self.copies.get(&id).is_some_and(|copy| copy.introduction.process() == introduction.process()) {
+        if self.copies.get(&id).is_some_and(|copy| copy.handshake_info.process() == handshake_info.process())
+        {
             self.copies.remove(&id);
         }
-        if let Some(earlier) = self.introduction(id) {
-            introduction.keep_urls_of(earlier);
+        if let Some(earlier) = self.handshake_info(id) {
+            handshake_info.keep_urls_of(earlier);
         }
-        let watermark = DiskWatermark { incarnation: introduction.incarnation, ..DiskWatermark::default() };
-        let known = self.introductions.remove(&id).map(|known| (known.watermark, known.last_heard_ms));
-        let (watermark, last_heard_ms) =
+        let watermark = DiskWatermark { incarnation: handshake_info.incarnation, ..DiskWatermark::default() };
+        let known = self.records.remove(&id).map(|known| (known.watermark, known.last_contact_ms));
+        let (watermark, last_contact_ms) =
             known.filter(|known| known.0.incarnation == watermark.incarnation).unwrap_or((watermark, None));
         let handshake = self.handshakes;
-        self.introductions.insert(id, PeerRecord { introduction, handshake, watermark, last_heard_ms });
+        self.records.insert(id, PeerRecord { handshake_info, handshake, watermark, last_contact_ms });
         self.members_changed(memberships);
     }
 
     /// What was heard of this node's disk. If it was nothing, the incarnation is that of the committed configuration, so
     /// that each side of a link knows which directory the other one means.
     pub(crate) fn watermark(&self, id: NodeId, committed: &Membership) -> DiskWatermark {
-        let watermark = self.introductions.get(&id).map(|known| known.watermark).unwrap_or_default();
+        let watermark = self.records.get(&id).map(|known| known.watermark).unwrap_or_default();
         let pinned = committed.member(id).map_or(0, |member| member.incarnation);
         if pinned == 0 || pinned == watermark.incarnation {
             watermark
@@ -204,8 +205,8 @@ impl Peers {
 
     /// A message has passed all checks. Remembers when it came, and the term that it shows to be on the sender's disk.
     pub(crate) fn received(&mut self, envelope: &Envelope, durable_term: Option<Term>, now_ms: u64) {
-        let Some(known) = self.introductions.get_mut(&envelope.from) else { return };
-        known.last_heard_ms = Some(now_ms);
+        let Some(known) = self.records.get_mut(&envelope.from) else { return };
+        known.last_contact_ms = Some(now_ms);
         if known.watermark.incarnation == envelope.incarnation {
             known.watermark.term = known.watermark.term.max(durable_term.unwrap_or_default());
         }
@@ -216,7 +217,7 @@ impl Peers {
     pub(crate) fn acknowledged(&mut self, envelope: &Envelope, raft: &Raft, commit: LogIndex) {
         let Some((match_index, _)) = raft.progress(envelope.from) else { return };
         let index = match_index.min(commit);
-        if let Some(PeerRecord { watermark, .. }) = self.introductions.get_mut(&envelope.from)
+        if let Some(PeerRecord { watermark, .. }) = self.records.get_mut(&envelope.from)
             && watermark.incarnation == envelope.incarnation
             && index > watermark.acknowledged.index
             && let Ok(term) = raft.term_at(index)
@@ -228,8 +229,8 @@ impl Peers {
     /// A connection with this node has broken: its process may have ended.
     pub(crate) fn disconnected(&mut self, id: NodeId) {
         self.links.remove(&id);
-        if let Some(known) = self.introductions.get_mut(&id) {
-            known.last_heard_ms = None;
+        if let Some(known) = self.records.get_mut(&id) {
+            known.last_contact_ms = None;
         }
     }
 
@@ -240,25 +241,25 @@ impl Peers {
 
     /// Whether another process with the same data directory has said something since then, or this node has a link to it.
     /// Followers say nothing to each other, but each has links to all others.
-    pub(crate) fn runs_already(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
+    pub(crate) fn is_duplicate_process(&self, id: NodeId, process: Process, since_ms: u64) -> bool {
         let linked = self.links.get(&id).copied();
-        let known = self.introductions.get(&id).filter(|known| known.last_heard_ms > Some(since_ms));
-        let heard = known.map(|known| known.introduction.process());
-        linked.into_iter().chain(heard).any(|other| process.is_copy_of(other))
+        let known = self.records.get(&id).filter(|known| known.last_contact_ms > Some(since_ms));
+        let recently_active = known.map(|known| known.handshake_info.process());
+        linked.into_iter().chain(recently_active).any(|other| process.is_copy_of(other))
     }
 
     /// A process was refused, because it runs with a copy of this member's data directory.
-    pub(crate) fn remember_copy(&mut self, id: NodeId, introduction: Introduction, now_ms: u64) {
-        if introduction.is_fit() {
+    pub(crate) fn remember_copy(&mut self, id: NodeId, handshake_info: HandshakeInfo, now_ms: u64) {
+        if handshake_info.is_valid() {
             self.copies.retain(|_, copy| now_ms < copy.refused_ms + COPY_MS);
-            self.copies.insert(id, RefusedProcess { introduction, refused_ms: now_ms });
+            self.copies.insert(id, RefusedProcess { handshake_info, refused_ms: now_ms });
         }
     }
 
     /// Where a process runs with a copy of this member's data directory: the URLs for its clients.
-    pub(crate) fn copy_of(&self, id: NodeId, now_ms: u64) -> Vec<String> {
+    pub(crate) fn copy_urls_for(&self, id: NodeId, now_ms: u64) -> Vec<String> {
         let copy = self.copies.get(&id).filter(|copy| now_ms < copy.refused_ms + COPY_MS);
-        copy.map(|copy| copy.introduction.client_urls.clone()).unwrap_or_default()
+        copy.map(|copy| copy.handshake_info.client_urls.clone()).unwrap_or_default()
     }
 
     /// Counts a message that was refused.
@@ -292,18 +293,18 @@ impl Peers {
     /// [`Memberships::members`] must call this.
     pub(crate) fn members_changed(&mut self, memberships: &Memberships) {
         self.is_due = true;
-        self.forget_outsiders(memberships);
+        self.evict_non_members(memberships);
     }
 
-    /// Forgets the oldest introductions of outsiders beyond [`MAX_OUTSIDERS`].
-    fn forget_outsiders(&mut self, memberships: &Memberships) {
-        let known = self.introductions.iter();
-        let outsiders = known.filter(|(id, _)| !memberships.is_member(**id) && self.leader != Some(**id));
-        let mut oldest: Vec<_> = outsiders.map(|(id, known)| (known.handshake, *id)).collect();
+    /// Forgets the oldest introductions of outsiders beyond [`MAX_NON_MEMBERS`].
+    fn evict_non_members(&mut self, memberships: &Memberships) {
+        let known = self.records.iter();
+        let non_members = known.filter(|(id, _)| !memberships.is_member(**id) && self.leader != Some(**id));
+        let mut oldest: Vec<_> = non_members.map(|(id, known)| (known.handshake, *id)).collect();
         oldest.sort_unstable();
-        oldest.truncate(oldest.len().saturating_sub(MAX_OUTSIDERS));
+        oldest.truncate(oldest.len().saturating_sub(MAX_NON_MEMBERS));
         for (_, id) in oldest {
-            self.introductions.remove(&id);
+            self.records.remove(&id);
         }
     }
 
@@ -346,7 +347,7 @@ impl Peers {
         if let Some(leader) = self.leader
             && leader != this
             && !memberships.is_member(leader)
-            && let Some(Introduction { name, peer_urls, .. }) = self.introduction(leader)
+            && let Some(HandshakeInfo { name, peer_urls, .. }) = self.handshake_info(leader)
             && !peer_urls.is_empty()
         {
             let needs_tls = peer_urls.iter().any(|url| is_secure(url));
@@ -360,11 +361,11 @@ impl Peers {
     /// Where to look for a member, in this order.
     fn urls_of(&self, member: &Member, config: &NodeConfig, committed: &Membership) -> Vec<String> {
         let committed = committed.member(member.id).map(|member| &member.peer_urls);
-        let said = self.introduction(member.id).map(|said| &said.peer_urls);
+        let announced = self.handshake_info(member.id).map(|announced| &announced.peer_urls);
         let listed = config.listed_peers.iter().filter(|(name, _)| *name == member.name).map(|(_, url)| url);
         let needs_tls = member.peer_urls.iter().any(|url| is_secure(url));
         let mut urls = member.peer_urls.clone();
-        for url in committed.into_iter().chain(said).flatten().chain(listed) {
+        for url in committed.into_iter().chain(announced).flatten().chain(listed) {
             if urls.len() < MAX_PEER_URLS && !urls.contains(url) && (is_secure(url) || !needs_tls) {
                 urls.push(url.clone());
             }

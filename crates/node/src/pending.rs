@@ -218,15 +218,23 @@ impl Pending {
         self.get(id)?;
         let waiter = self.requests.remove(id.slot);
         match waiter.stage {
-            Stage::Parked => forget(&mut self.parked, waiter.operation.kind(), |waiters| remove(waiters, id)),
+            Stage::Parked => {
+                remove_from_list(&mut self.parked, waiter.operation.kind(), |waiters| remove(waiters, id))
+            }
             Stage::Delayed => drop(self.delayed.remove(&id)),
             Stage::Proposed(entry) => drop(self.proposed.remove(&(entry.index, id))),
-            Stage::Forwarded(forward) => forget(&mut self.forwarded, forward, |purpose| match purpose {
-                ForwardedFor::Write(_) | ForwardedFor::Control(_) => true,
-                ForwardedFor::Reads(waiters) => remove(waiters, id),
-            }),
-            Stage::Confirming(read) => forget(&mut self.confirming, read, |waiters| remove(waiters, id)),
-            Stage::Applying(index) => forget(&mut self.applying, index, |waiters| remove(waiters, id)),
+            Stage::Forwarded(forward) => {
+                remove_from_list(&mut self.forwarded, forward, |purpose| match purpose {
+                    ForwardedFor::Write(_) | ForwardedFor::Control(_) => true,
+                    ForwardedFor::Reads(waiters) => remove(waiters, id),
+                })
+            }
+            Stage::Confirming(read) => {
+                remove_from_list(&mut self.confirming, read, |waiters| remove(waiters, id))
+            }
+            Stage::Applying(index) => {
+                remove_from_list(&mut self.applying, index, |waiters| remove(waiters, id))
+            }
             Stage::HandingOver(_) => drop(self.handing_over.remove(&id)),
             Stage::Changing(_) => drop(self.changing.remove(&id)),
         }
@@ -426,7 +434,7 @@ impl Pending {
 
     fn unpark(&mut self, id: WaiterId, stage: Stage) {
         let kind = self.set_stage(id, stage);
-        forget(&mut self.parked, kind, |waiters| remove(waiters, id));
+        remove_from_list(&mut self.parked, kind, |waiters| remove(waiters, id));
     }
 
     /// Returns the kind of the request.
@@ -439,7 +447,7 @@ impl Pending {
 
 /// Takes something out of the list for `key`, and removes the list if that empties it. The list is gone already if the
 /// event it waits for has just happened.
-fn forget<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&mut L) -> bool) {
+fn remove_from_list<K: Ord, L>(lists: &mut BTreeMap<K, L>, key: K, take_out: impl FnOnce(&mut L) -> bool) {
     if let Some(list) = lists.get_mut(&key)
         && take_out(list)
     {

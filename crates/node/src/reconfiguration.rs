@@ -101,8 +101,8 @@ impl Reconfiguration {
             let now_us = view.config.started_us + view.now_ms * 1000;
             let is_plausible = (revision.get().max(2 * REVISION_GAP) + 1..MAX_CLOCK_US).contains(&now_us);
             // Chance at least makes it another one each time.
-            let by_chance = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
-            Command::Bump { revision: Revision::new(if is_plausible { now_us } else { by_chance }) }
+            let random_revision = revision.get() + REVISION_GAP + self.rng.next_u64() % REVISION_GAP;
+            Command::Bump { revision: Revision::new(if is_plausible { now_us } else { random_revision }) }
         })
     }
 
@@ -152,12 +152,12 @@ impl Reconfiguration {
         match view.raft.may_configure(&configuration(&next)) {
             Ok(()) => {}
             Err(ChangeRefusal::NoQuorum { .. }) if is_new_in_role => return Ok(Plan::Wait),
-            Err(refusal) => return Err(why_not(view, refusal)),
+            Err(refusal) => return Err(refusal_reason(view, refusal)),
         }
         if !next.voters.contains(&view.id())
             && let Ok(to) = view.raft.successor_among(configuration(&next).incoming())
         {
-            mark!(LeaderToGo);
+            mark!(HandoverBeforeRemoval);
             return Ok(Plan::HandOver(to));
         }
         Ok(Plan::Change(next))
@@ -285,9 +285,9 @@ impl Reconfiguration {
                 break id;
             }
         };
-        let place = next.members.partition_point(|known| known.id < member.id);
+        let position = next.members.partition_point(|known| known.id < member.id);
         insert(&mut next.learners, member.id);
-        next.members.insert(place, member);
+        next.members.insert(position, member);
         Ok(true)
     }
 
@@ -350,8 +350,10 @@ fn first_membership(view: ClusterView<'_>, index: LogIndex) -> Option<Membership
             (member.incarnation, member.feature_level) = (view.config.incarnation, view.config.feature_level);
             continue;
         }
-        match view.peers.introduction(member.id) {
-            Some(said) => (member.incarnation, member.feature_level) = (said.incarnation, said.feature_level),
+        match view.peers.handshake_info(member.id) {
+            Some(announced) => {
+                (member.incarnation, member.feature_level) = (announced.incarnation, announced.feature_level)
+            }
             // It has said so before the cluster began.
             None if member.incarnation != 0 => {}
             None => return None,
@@ -426,8 +428,9 @@ fn reachable(
     }
     // The first one that speaks TLS takes all others with it.
     let lacks_tls = |member: &&ConfiguredMember| {
-        let said = || view.peers.introduction(member.id).is_some_and(|said| said.has_peer_tls);
-        has_run(member) && member.id != view.id() && !said()
+        let announced =
+            || view.peers.handshake_info(member.id).is_some_and(|announced| announced.has_peer_tls);
+        has_run(member) && member.id != view.id() && !announced()
     };
     if let Some(secure) = peer_urls.iter().find(|url| is_secure(url))
         && !next.members.iter().any(|member| has_tls(&member))
@@ -487,13 +490,13 @@ fn missing_for(view: ClusterView<'_>, next: &Membership) -> Option<String> {
     ))
 }
 
-fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
+fn refusal_reason(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
     match refusal {
         ChangeRefusal::NotLeader => format!("{} does not lead", view.config.name),
         ChangeRefusal::TermUncommitted | ChangeRefusal::HandingOver { .. } => {
             format!("{} has just begun to lead, or is about to end: try again in a moment", view.config.name)
         }
-        ChangeRefusal::UnderWay { index: LogIndex::ZERO } => {
+        ChangeRefusal::InProgress { index: LogIndex::ZERO } => {
             let members = view.latest().members.iter();
             let silent = members.filter(|member| view.level_of(member) == 0);
             let names: Vec<_> = silent.map(|member| &*member.name).collect();
@@ -502,7 +505,7 @@ fn why_not(view: ClusterView<'_>, refusal: ChangeRefusal) -> String {
                 names.join(", ")
             )
         }
-        ChangeRefusal::UnderWay { index } => under_way(view, index),
+        ChangeRefusal::InProgress { index } => under_way(view, index),
         ChangeRefusal::NotNext => unreachable!("every plan begins with today's voters"),
         ChangeRefusal::Behind { node, match_index, last_index } => format!(
             "{} is too far behind to vote ({match_index} of {last_index} entries): promote it when it has caught up",

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use lograft_kv::{Access, Command, KeyValue, Outcome, Page, RequestMark, Selection, Store};
 use lograft_raft::RoleName;
-use lograft_storage::database::DatabaseHeader;
+use lograft_storage::snapshot::SnapshotHeader;
 use lograft_types::{ClusterId, LeaseId, LogIndex, MemberChange, Membership, NodeId, Revision, Term};
 
-use crate::database_file::SnapshotInfo;
+use crate::snapshot_file::SnapshotInfo;
 
 use crate::write_blocker::WriteBlocker;
 
@@ -108,7 +108,7 @@ pub struct ClientResponse {
     pub body: ResponseBody,
     /// Who may do what, in the state from which this response was made; `None`: rights are not checked. Whoever passes
     /// on what was read must check that.
-    pub guard: Option<Arc<Access>>,
+    pub auth_state: Option<Arc<Access>>,
 }
 
 /// Which node responds, and at which point of the cluster's history.
@@ -154,7 +154,7 @@ pub enum ResponseBody {
     Snapshot(SnapshotInfo),
     /// To an Export: the header of the file, and the store that it is made from. Whoever keeps it keeps old values in
     /// memory.
-    Exported(Box<(DatabaseHeader, Store)>),
+    Exported(Box<(SnapshotHeader, Store)>),
 }
 
 impl ResponseBody {
@@ -312,9 +312,9 @@ pub struct Status {
     /// Bytes of the log's files.
     pub log_size_bytes: u64,
     /// The newest database file covers the entries up to this one; 0: there is none.
-    pub database_index: LogIndex,
+    pub snapshot_index: LogIndex,
     /// The size of that file.
-    pub database_size_bytes: u64,
+    pub snapshot_size_bytes: u64,
     /// Requests that wait for a response.
     pub pending_requests: u64,
     /// Messages from peers that were refused.

@@ -14,15 +14,15 @@
 //!
 //! # Invariants
 //! - One file is written at a time. If another becomes due meanwhile, it waits until this one is done.
-//! - `files` are durable under their names, newest first, at most [`KEPT_FILES`], and the log reaches back to each.
+//! - `files` are durable under their names, newest first, at most [`RETAINED_SNAPSHOTS`], and the log reaches back to each.
 //! - Every requested transfer ends: the peer responds, or the transfer is reported as failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use lograft_kv::{Store, StoreLines};
 use lograft_raft::Raft;
-use lograft_storage::database::{DatabaseHeader, SnapshotId};
 use lograft_storage::record_size_bytes;
+use lograft_storage::snapshot::{SnapshotHeader, SnapshotId};
 use lograft_types::{Entry, EntryId, LogIndex, NodeId, Term, mark};
 use tracing::{error, info, warn};
 
@@ -30,19 +30,19 @@ use crate::applier::Applier;
 use crate::cluster_view::ClusterView;
 use crate::config::NodeConfig;
 use crate::credit::LogCredit;
-use crate::database_file::SnapshotInfo;
 use crate::halt::HaltReason;
 use crate::limits::Limits;
 use crate::request::ClientToken;
+use crate::snapshot_file::SnapshotInfo;
 
 /// How many database files are kept: the newest may turn out to be unreadable.
-pub const KEPT_FILES: usize = 2;
+pub const RETAINED_SNAPSHOTS: usize = 2;
 /// A file is due when the log has grown by the state's size divided by this. The log since the older file then has half
 /// the state's size.
-const STATE_SHARE: u64 = 4;
+const STATE_DIVISOR: u64 = 4;
 /// For slow peers, the log keeps a tail of the state's size divided by this, less what it grew by while the newest file
 /// was written: it will grow by as much again before the next compaction.
-const TAIL_SHARE: u64 = 5;
+const TAIL_DIVISOR: u64 = 5;
 /// The lowest rate limit for writing a file: a fraction of what a modest disk does. Bytes per second.
 const MIN_FILE_BYTES_PER_S: u64 = 32 << 20;
 /// A file is written this many times faster than the log grows. Otherwise the next file could be due before this one is
@@ -62,7 +62,7 @@ const MAX_HELD_BYTES: u64 = 1 << 30;
 #[derive(Clone, Debug)]
 pub struct SnapshotOrder {
     /// The file's header.
-    pub header: DatabaseHeader,
+    pub header: SnapshotHeader,
     /// Its lines, from a clone of the map.
     pub lines: StoreLines,
     /// The rate limit: the log's flushes must not wait for this file.
@@ -87,7 +87,7 @@ pub struct Transfer {
 pub(crate) struct Snapshots {
     files: Vec<SnapshotInfo>,
     since: Growth,
-    stage: FileStage,
+    stage: SnapshotStage,
     /// Ticks before the next attempt after one that failed.
     pause_ticks: u64,
     /// Clients that wait for a file that covers this index.
@@ -119,7 +119,7 @@ struct Growth {
 }
 
 #[derive(Debug, Default)]
-enum FileStage {
+enum SnapshotStage {
     #[default]
     Idle,
     /// The clone is taken, and waits for its turn and for its last entry to be durable.
@@ -152,11 +152,11 @@ impl Snapshots {
     /// What is under way, if anything.
     pub(crate) fn unfinished(&self) -> Option<&'static str> {
         match self.stage {
-            FileStage::Taken { .. } => Some("a database file to be written"),
-            FileStage::Writing { .. } => Some("a database file being written"),
-            FileStage::Idle if !self.pending.is_empty() => Some("requests for a database file"),
-            FileStage::Idle if !self.transfers.is_empty() => Some("transfers"),
-            FileStage::Idle => None,
+            SnapshotStage::Taken { .. } => Some("a database file to be written"),
+            SnapshotStage::Writing { .. } => Some("a database file being written"),
+            SnapshotStage::Idle if !self.pending.is_empty() => Some("requests for a database file"),
+            SnapshotStage::Idle if !self.transfers.is_empty() => Some("transfers"),
+            SnapshotStage::Idle => None,
         }
     }
 
@@ -184,28 +184,28 @@ impl Snapshots {
             self.compaction_is_due = true;
         }
         self.pause_ticks = self.pause_ticks.saturating_sub(1);
-        if let FileStage::Taken { delay_ticks, .. } = &mut self.stage {
+        if let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage {
             *delay_ticks = delay_ticks.saturating_sub(1);
         }
     }
 
     /// Whether a file is due at once, because no file covers what one should.
-    fn lacks_file(&self) -> bool {
+    fn lacks_snapshot(&self) -> bool {
         self.newest().map_or(LogIndex::ZERO, |newest| newest.last.index) < self.missing
     }
 
     fn is_due(&self, state_bytes: u64, limits: &Limits) -> bool {
         let Growth { entries, bytes } = self.since;
-        let share = share_bytes(state_bytes, limits);
-        let by_growth = entries >= limits.snapshot_count && bytes >= share;
-        let by_bound = bytes >= share.max(limits.max_log_growth_bytes);
+        let threshold = growth_threshold_bytes(state_bytes, limits);
+        let by_growth = entries >= limits.snapshot_count && bytes >= threshold;
+        let by_bound = bytes >= threshold.max(limits.max_log_growth_bytes);
         // With little space left, a file is worth writing even if it frees only a little of the log.
-        let by_space = self.space_is_low && bytes >= share / 4;
+        let by_space = self.space_is_low && bytes >= threshold / 4;
         // After many deletes, the files are much larger than the state. Two new ones take their place.
         let is_outgrown = |file: &SnapshotInfo| file.size_bytes > 2 * state_bytes + limits.min_snapshot_bytes;
         let by_deletes = self.space_is_low && self.files.iter().any(is_outgrown);
-        let is_free = matches!(self.stage, FileStage::Idle) && self.pause_ticks == 0;
-        is_free && (self.lacks_file() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
+        let is_free = matches!(self.stage, SnapshotStage::Idle) && self.pause_ticks == 0;
+        is_free && (self.lacks_snapshot() || entries > 0 && (by_growth || by_bound || by_space || by_deletes))
     }
 
     /// Counts an applied entry. Checking after every entry makes replicas take their clones at the same one.
@@ -220,7 +220,7 @@ impl Snapshots {
     pub(crate) fn take_if_due(&mut self, view: ClusterView<'_>, applier: &Applier) {
         if may_take_snapshot(view, applier) && self.is_due(applier.store().size_bytes(), &view.config.limits)
         {
-            let turn = if self.lacks_file() { 0 } else { turn_among_replicas(view.raft, view.id()) };
+            let turn = if self.lacks_snapshot() { 0 } else { turn_among_replicas(view.raft, view.id()) };
             self.take(turn, view, applier.store());
         }
     }
@@ -228,28 +228,29 @@ impl Snapshots {
     /// Takes a clone. Its writing waits until `turn` other replicas have written theirs, but not so long that the next
     /// file would be late.
     fn take(&mut self, turn: u64, view: ClusterView<'_>, store: &Store) {
-        let header = database_header(view, store);
+        let header = snapshot_header(view, store);
         let growth = self.growth_per_second();
         let bytes_per_second = growth.saturating_mul(FILE_SPEEDUP).max(MIN_FILE_BYTES_PER_S);
         let state_bytes = store.size_bytes();
         let file_ms = state_bytes * 1000 / bytes_per_second;
-        let share_ms = share_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
+        let interval_ms =
+            growth_threshold_bytes(state_bytes, &view.config.limits).saturating_mul(1000) / growth.max(1);
         // The log holds all entries since the older file until this one is done. So it should be done halfway to the
         // next one. It takes twice as long as writing, because it is also read back.
-        let spare_ms = (share_ms / 2).saturating_sub(2 * file_ms);
+        let spare_ms = (interval_ms / 2).saturating_sub(2 * file_ms);
         let delay_ticks = (turn * file_ms).min(spare_ms) / view.config.tick_ms;
         let order = Box::new(SnapshotOrder { header, lines: store.lines(), bytes_per_second });
         // What is applied from here on counts towards the next file, however long this one takes: replicas take their
         // next clone at the same entry, too.
         let before = std::mem::take(&mut self.since);
-        self.stage = FileStage::Taken { order, delay_ticks, before };
+        self.stage = SnapshotStage::Taken { order, delay_ticks, before };
         mark!(SnapshotTaken);
     }
 
     /// A client wants a file that covers this entry.
     pub(crate) fn request(&mut self, token: ClientToken, index: LogIndex) {
         self.pending.push((token, index));
-        if let FileStage::Taken { delay_ticks, .. } = &mut self.stage {
+        if let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage {
             *delay_ticks = 0;
         }
     }
@@ -270,7 +271,7 @@ impl Snapshots {
             served.extend(done.map(|(token, _)| (token, newest)));
         }
         if !self.pending.is_empty()
-            && matches!(self.stage, FileStage::Idle)
+            && matches!(self.stage, SnapshotStage::Idle)
             && may_take_snapshot(view, applier)
         {
             self.take(0, view, applier.store());
@@ -285,9 +286,11 @@ impl Snapshots {
 
     /// The clone to write now: its turn has come, and its last entry is durable.
     pub(crate) fn start_writing(&mut self, persisted: LogIndex) -> Option<SnapshotOrder> {
-        match std::mem::replace(&mut self.stage, FileStage::Idle) {
-            FileStage::Taken { order, delay_ticks: 0, before } if order.header.last.index <= persisted => {
-                self.stage = FileStage::Writing { last: order.header.last, before };
+        match std::mem::replace(&mut self.stage, SnapshotStage::Idle) {
+            SnapshotStage::Taken { order, delay_ticks: 0, before }
+                if order.header.last.index <= persisted =>
+            {
+                self.stage = SnapshotStage::Writing { last: order.header.last, before };
                 Some(*order)
             }
             stage => {
@@ -311,7 +314,7 @@ impl Snapshots {
         let reached = view.raft.first_index() <= info.last.index.next();
         if reached && self.newest().is_none_or(|newest| newest.last.index < info.last.index) {
             self.files.insert(0, info);
-            self.files.truncate(wanted_files(credit));
+            self.files.truncate(retention_count(credit));
         }
         self.prune();
     }
@@ -319,7 +322,7 @@ impl Snapshots {
     /// The file could not be written. The next attempt follows a pause.
     pub(crate) fn not_written(&mut self, reason: &str, config: &NodeConfig) {
         let (_, before) = self.end_writing();
-        mark!(SnapshotUnwritten);
+        mark!(SnapshotWriteFailed);
         warn!(node = %config.name, reason, "cannot write a database file; trying again");
         self.since.entries += before.entries;
         self.since.bytes += before.bytes;
@@ -327,7 +330,8 @@ impl Snapshots {
     }
 
     fn end_writing(&mut self) -> (EntryId, Growth) {
-        let FileStage::Writing { last, before } = std::mem::replace(&mut self.stage, FileStage::Idle) else {
+        let SnapshotStage::Writing { last, before } = std::mem::replace(&mut self.stage, SnapshotStage::Idle)
+        else {
             unreachable!("one file is written at a time")
         };
         (last, before)
@@ -341,23 +345,23 @@ impl Snapshots {
     }
 
     /// A file of this node is damaged. It is not used any more, and the next one takes its place on the disk, too.
-    pub(crate) fn file_damaged(&mut self, id: SnapshotId, reason: &str, config: &NodeConfig) {
+    pub(crate) fn snapshot_corrupt(&mut self, id: SnapshotId, reason: &str, config: &NodeConfig) {
         let files = &mut self.files;
-        let Some(place) = files.iter().position(|file| file.id == id) else {
+        let Some(position) = files.iter().position(|file| file.id == id) else {
             // It was replaced meanwhile, or somebody else has found out first.
             return;
         };
-        files.remove(place);
+        files.remove(position);
         let index = id.index.get();
         error!(node = %config.name, index, reason, "a database file is damaged: writing another one; check the disk");
-        self.want_file(id.index);
+        self.require_snapshot(id.index);
     }
 
     /// An entry that a peer needs cannot be read from the log.
     ///
     /// # Errors
     /// If this node leads, and no file can make up for the entry.
-    pub(crate) fn entry_damaged(
+    pub(crate) fn entry_corrupt(
         &mut self,
         index: LogIndex,
         reason: String,
@@ -377,7 +381,7 @@ impl Snapshots {
         if index <= applier.covered() {
             self.unreadable = index;
             self.compaction_is_due = true;
-            self.want_file(index);
+            self.require_snapshot(index);
         } else if view.raft.is_leader() {
             // No file can cover it, so the peer never gets it from here. Others can lead.
             return Err(HaltReason::UnreadableLog { first: index, why: reason });
@@ -386,10 +390,10 @@ impl Snapshots {
     }
 
     /// A file that covers this entry, which is applied, is due at once.
-    fn want_file(&mut self, index: LogIndex) {
+    fn require_snapshot(&mut self, index: LogIndex) {
         self.missing = self.missing.max(index);
-        if self.lacks_file()
-            && let FileStage::Taken { delay_ticks, .. } = &mut self.stage
+        if self.lacks_snapshot()
+            && let SnapshotStage::Taken { delay_ticks, .. } = &mut self.stage
         {
             *delay_ticks = 0;
         }
@@ -424,11 +428,11 @@ impl Snapshots {
         state_bytes: u64,
         credit: &LogCredit,
     ) -> Option<LogIndex> {
-        let index = |place: usize| self.files.get(place).map(|file| file.last.index);
-        let (newest, older) = (index(0)?, index(wanted_files(credit) - 1)?);
+        let index = |position: usize| self.files.get(position).map(|file| file.last.index);
+        let (newest, older) = (index(0)?, index(retention_count(credit) - 1)?);
         let grown_bytes = view.raft.log_bytes_after(newest);
         let tail_bytes = match credit.takes_commands() {
-            true => (state_bytes / TAIL_SHARE).saturating_sub(grown_bytes),
+            true => (state_bytes / TAIL_DIVISOR).saturating_sub(grown_bytes),
             false => 0,
         };
         let mut through = view.raft.index_before(older, tail_bytes);
@@ -456,15 +460,15 @@ impl Snapshots {
             progress.is_some_and(|(index, state)| state != "snapshot" && index < older)
         });
         let caught_up_to = |id: &NodeId| raft.progress(*id).map_or(LogIndex::ZERO, |(index, _)| index);
-        let of_files = self.catching_up.iter().map(caught_up_to);
+        let catching_up_indexes = self.catching_up.iter().map(caught_up_to);
         let sent = self.transfers.values().map(|(_, index)| *index);
         // Gives up only the peers that are too far behind.
-        let held = sent.chain(of_files);
+        let held = sent.chain(catching_up_indexes);
         held.filter(|index| raft.log_bytes_after(*index) <= max_bytes).min()
     }
 
     /// The file for a peer that needs one. `None` while an install is under way here.
-    pub(crate) fn file_to_send(&self, raft: &Raft) -> Option<SnapshotInfo> {
+    pub(crate) fn snapshot_to_send(&self, raft: &Raft) -> Option<SnapshotInfo> {
         self.newest().copied().filter(|file| file.last.index >= raft.first_index().prev().unwrap_or_default())
     }
 
@@ -515,12 +519,12 @@ impl Snapshots {
         let log_start = view.raft.first_index().prev().unwrap_or_default();
         self.files.retain(|file| file.last.index >= log_start);
         self.files.insert(0, info);
-        self.files.truncate(wanted_files(credit));
+        self.files.truncate(retention_count(credit));
         self.since = Growth::default();
         match &mut self.stage {
-            FileStage::Idle => {}
-            FileStage::Taken { .. } => self.stage = FileStage::Idle,
-            FileStage::Writing { before, .. } => *before = Growth::default(),
+            SnapshotStage::Idle => {}
+            SnapshotStage::Taken { .. } => self.stage = SnapshotStage::Idle,
+            SnapshotStage::Writing { before, .. } => *before = Growth::default(),
         }
     }
 
@@ -542,14 +546,14 @@ impl Snapshots {
             return;
         }
         if is_short {
-            mark!(SpaceShort);
+            mark!(SnapshotSpaceLow);
             warn!(
                 node = %config.name,
                 free_bytes,
                 needed_bytes,
                 "the disk is nearly full: only deletes are taken until the next database file fits again"
             );
-            self.files.truncate(wanted_files(credit));
+            self.files.truncate(retention_count(credit));
             self.prune();
         } else {
             info!(node = %config.name, free_bytes, "the disk has space again: writes are taken");
@@ -558,13 +562,13 @@ impl Snapshots {
 }
 
 /// How far the log grows from one file to the next.
-fn share_bytes(state_bytes: u64, limits: &Limits) -> u64 {
-    (state_bytes / STATE_SHARE).max(limits.min_snapshot_bytes)
+fn growth_threshold_bytes(state_bytes: u64, limits: &Limits) -> u64 {
+    (state_bytes / STATE_DIVISOR).max(limits.min_snapshot_bytes)
 }
 
 /// How many files to keep. With little space left, the next one needs the place of the older one.
-fn wanted_files(credit: &LogCredit) -> usize {
-    if credit.takes_commands() { KEPT_FILES } else { 1 }
+fn retention_count(credit: &LogCredit) -> usize {
+    if credit.takes_commands() { RETAINED_SNAPSHOTS } else { 1 }
 }
 
 /// Whether the map and the members belong to the same index. A node that was added starts with the members that it
@@ -586,10 +590,10 @@ pub(crate) fn turn_among_replicas(raft: &Raft, me: NodeId) -> u64 {
 }
 
 /// The header of a file that covers everything applied.
-pub(crate) fn database_header(view: ClusterView<'_>, store: &Store) -> DatabaseHeader {
+pub(crate) fn snapshot_header(view: ClusterView<'_>, store: &Store) -> SnapshotHeader {
     let index = store.applied();
     let term = view.raft.term_at(index).expect("the log holds the last entry applied, or begins after it");
-    DatabaseHeader {
+    SnapshotHeader {
         cluster: view.config.identity.cluster,
         last: EntryId::new(term, index),
         revision: store.revision(),

@@ -10,18 +10,18 @@ use crate::request::MemberStatus;
 pub(crate) fn member_status(
     view: ClusterView<'_>,
     member: &ConfiguredMember,
-    of: &Membership,
+    membership: &Membership,
 ) -> MemberStatus {
     let id = member.id;
     let progress = view.raft.progress(id);
-    let said = view.peers.introduction(id);
+    let announced = view.peers.handshake_info(id);
     let client_urls = if id == view.id() {
         view.config.client_urls.clone()
     } else {
-        said.map(|said| said.client_urls.clone()).unwrap_or_default()
+        announced.map(|announced| announced.client_urls.clone()).unwrap_or_default()
     };
     let committed = view.committed().member(id);
-    let learner = of.learners.contains(&id);
+    let learner = membership.learners.contains(&id);
     MemberStatus {
         id,
         name: member.name.clone(),
@@ -30,7 +30,7 @@ pub(crate) fn member_status(
         match_index: progress.map(|(match_index, _)| match_index),
         progress: progress.map(|(_, name)| name),
         learner,
-        leaving: !learner && !of.voters.contains(&id),
+        leaving: !learner && !membership.voters.contains(&id),
         incarnation: member.incarnation,
         pinned: committed.is_some_and(is_pinned),
         added_index: member.added_index,
@@ -38,7 +38,7 @@ pub(crate) fn member_status(
         no_auto_promote: member.no_auto_promote,
         losses: view.peers.losses(id),
         waits_for: learner.then(|| vote_waits_for(view, member)).flatten(),
-        copy_urls: view.peers.copy_of(id, view.now_ms),
+        copy_urls: view.peers.copy_urls_for(id, view.now_ms),
     }
 }
 

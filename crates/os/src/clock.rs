@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use humantime::format_rfc3339_seconds;
 
 /// The current date and time.
-pub fn today() -> SystemTime {
+pub fn system_time() -> SystemTime {
     SystemTime::now()
 }
 

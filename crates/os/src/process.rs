@@ -35,7 +35,7 @@ pub fn descriptor_limit() -> u64 {
 
 /// Permanently lowers the priority of the calling thread, for long work that is not urgent. On a busy core, the
 /// thread still gets about a tenth of the time.
-pub fn let_others_go_first() {
+pub fn lower_thread_priority() {
     // Never raise the priority: the whole process may already have a lower one, and root is allowed to raise it.
     if getpriority_process(None).is_ok_and(|nice| nice < BACKGROUND_NICE) {
         // Anybody may lower a priority. If it fails anyway, the thread keeps the one it has.
@@ -44,7 +44,7 @@ pub fn let_others_go_first() {
 }
 
 /// The processor time that this process has used.
-pub fn processor_time() -> Duration {
+pub fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0))
 }
@@ -97,7 +97,7 @@ pub fn has_group(child: u32) -> bool {
 /// Makes a command end when the thread that starts it ends, however that happens: it then gets SIGTERM. The caller starts it
 /// from its main thread, which lives as long as the process.
 #[expect(unsafe_code, reason = "what runs between fork and exec has no safe interface")]
-pub fn end_with_this_thread(command: &mut Command) {
+pub fn terminate_on_parent_exit(command: &mut Command) {
     let parent = getpid();
     let ask = move || {
         set_parent_process_death_signal(Some(Signal::TERM))?;
@@ -122,30 +122,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_thread_that_asks_for_it_lets_others_go_first() {
+    fn lowering_the_priority_affects_only_the_calling_thread() {
         let nice = || getpriority_process(None).unwrap();
         let before = nice();
         let lowered = std::thread::spawn(move || {
-            let_others_go_first();
+            lower_thread_priority();
             nice()
         });
         assert_eq!((lowered.join().unwrap(), nice()), (BACKGROUND_NICE.max(before), before));
     }
 
     #[test]
-    fn a_thread_that_is_less_urgent_already_stays_so() {
+    fn an_already_lower_priority_is_kept() {
         let lowered = std::thread::spawn(|| {
             setpriority_process(None, 19).unwrap();
-            let_others_go_first();
+            lower_thread_priority();
             getpriority_process(None).unwrap()
         });
         assert_eq!(lowered.join().unwrap(), 19);
     }
 
     #[test]
-    fn the_limit_is_raised_to_the_most_that_is_allowed() {
-        let most = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
-        assert_eq!(raise_descriptor_limit().unwrap(), most);
-        assert_eq!(descriptor_limit(), most);
+    fn the_descriptor_limit_is_raised_to_the_hard_limit() {
+        let hard_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+        assert_eq!(raise_descriptor_limit().unwrap(), hard_limit);
+        assert_eq!(descriptor_limit(), hard_limit);
     }
 }

@@ -73,7 +73,7 @@ fn spawn_boxed(name: &'static str, work: Box<dyn FnOnce() + Send>) -> Thread {
 pub fn spawn_in_background(name: &'static str, work: impl FnOnce() + Send + 'static) -> Thread {
     spawn(name, move || {
         if simulated().is_none() {
-            crate::process::let_others_go_first();
+            crate::process::lower_thread_priority();
         }
         work();
     })
@@ -107,14 +107,14 @@ pub fn recv<T>(receiver: &mpsc::Receiver<T>) -> Result<T, RecvError> {
     }
 }
 
-/// Waits for a message for at most `patience`.
+/// Waits for a message for at most `timeout`.
 ///
 /// # Errors
 /// [`RecvTimeoutError`]
 #[cfg(not(schedules))]
-pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, patience: Duration) -> Result<T, RecvTimeoutError> {
-    let Some(host) = simulated() else { return receiver.recv_timeout(patience) };
-    let until = host.now() + patience;
+pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, timeout: Duration) -> Result<T, RecvTimeoutError> {
+    let Some(host) = simulated() else { return receiver.recv_timeout(timeout) };
+    let until = host.now() + timeout;
     loop {
         match receiver.try_recv() {
             Ok(message) => return Ok(message),
@@ -127,7 +127,7 @@ pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, patience: Duration) -> Resu
 
 /// The same, but the wait expires at random: a wait on shuttle's own channels would never time out.
 #[cfg(schedules)]
-pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, _patience: Duration) -> Result<T, RecvTimeoutError> {
+pub fn recv_timeout<T>(receiver: &mpsc::Receiver<T>, _timeout: Duration) -> Result<T, RecvTimeoutError> {
     use shuttle::rand::{Rng, thread_rng};
 
     loop {

@@ -33,7 +33,7 @@ pub enum ChangeRefusal {
         to: NodeId,
     },
     /// Another change has not ended yet.
-    UnderWay {
+    InProgress {
         /// The entry of the latest configuration; 0: the first one is not in the log yet.
         index: LogIndex,
     },
@@ -88,25 +88,25 @@ impl Raft {
         }
         if let Some(due) = self.due_configuration() {
             let index = self.log.configuration_index();
-            return if due == *next { Ok(()) } else { Err(ChangeRefusal::UnderWay { index }) };
+            return if due == *next { Ok(()) } else { Err(ChangeRefusal::InProgress { index }) };
         }
         let (index, now) = (self.log.configuration_index(), self.log.configuration());
         if self.commit < index {
-            return Err(ChangeRefusal::UnderWay { index });
+            return Err(ChangeRefusal::InProgress { index });
         }
         if next.outgoing() != Some(now.incoming()) {
             return Err(ChangeRefusal::NotNext);
         }
-        let (near, last_index) = (self.near_the_end(), self.log.last().index);
+        let (near, last_index) = (self.catch_up_index(), self.log.last().index);
         let match_index = |node| leader.progress(node).map_or(LogIndex::ZERO, |peer| peer.match_index());
         if let Some(&node) = next.incoming().difference(now.incoming()).find(|&&new| match_index(new) < near)
         {
             return Err(ChangeRefusal::Behind { node, match_index: match_index(node), last_index });
         }
         // A cluster that takes writes must still take them. One that does not may need the change to get rid of a full disk.
-        let has_room = |voter| self.keeps_up(voter) && !self.is_full(voter);
-        let takes_writes = majority(now, has_room).is_ok();
-        majority(next, |voter| if takes_writes { has_room(voter) } else { self.keeps_up(voter) })
+        let has_space = |voter| self.keeps_up(voter) && !self.is_full(voter);
+        let takes_writes = majority(now, has_space).is_ok();
+        majority(next, |voter| if takes_writes { has_space(voter) } else { self.keeps_up(voter) })
             .map_err(|missing| ChangeRefusal::NoQuorum { missing })
     }
 
@@ -120,10 +120,10 @@ impl Raft {
     /// # Errors
     /// The voters that are silent or far behind, or that cannot write.
     pub fn can_commit(&self) -> Result<(), BTreeSet<NodeId>> {
-        let is_fit = |voter| {
+        let is_eligible = |voter| {
             self.as_leader().and_then(|leader| leader.progress(voter)).is_none_or(|peer| peer.can_lead())
         };
-        majority(self.log.configuration(), |voter| self.keeps_up(voter) && is_fit(voter))
+        majority(self.log.configuration(), |voter| self.keeps_up(voter) && is_eligible(voter))
     }
 
     /// On a leader: checks that an entry of its own term is durable on a majority of this configuration.
@@ -155,17 +155,18 @@ impl Raft {
 
     /// On a leader: whether this peer has answered within an election timeout, and has almost all of the log.
     pub fn has_caught_up(&self, peer: NodeId) -> bool {
-        self.is_heard_with(peer, self.near_the_end())
+        self.is_responsive_and_has(peer, self.catch_up_index())
     }
 
     /// On a leader: whether a commit can count on this node. One whose disk is full or stuck still answers heartbeats.
     fn keeps_up(&self, node: NodeId) -> bool {
         let Some(leader) = self.as_leader() else { return node == self.config.id };
         let Some(peer) = leader.progress(node) else { return node == self.config.id };
-        self.is_heard_with(node, leader.first_own()) && (peer.can_lead() || peer.match_index() >= self.commit)
+        self.is_responsive_and_has(node, leader.first_own())
+            && (peer.can_lead() || peer.match_index() >= self.commit)
     }
 
-    fn is_heard_with(&self, peer: NodeId, index: LogIndex) -> bool {
+    fn is_responsive_and_has(&self, peer: NodeId, index: LogIndex) -> bool {
         let Some(peer) = self.as_leader().and_then(|leader| leader.progress(peer)) else { return false };
         !peer.is_silent(&self.config) && peer.match_index() >= index
     }
@@ -177,9 +178,9 @@ impl Raft {
             return;
         }
         if configuration.is_joint() {
-            mark!(ChangeBegun);
+            mark!(ChangeStarted);
         } else if self.log.configuration().is_joint() {
-            mark!(ChangeEnded);
+            mark!(ChangeCompleted);
             if self.as_leader().is_some_and(|leader| self.log.configuration_index() < leader.first_own()) {
                 mark!(ChangeTakenOver);
             }
@@ -203,7 +204,7 @@ impl Raft {
     /// Whether this node campaigns: it is a voter, or stays one until a later configuration is committed. In the second
     /// case its own vote does not count, but it may hold entries that the other voters need to commit that
     /// configuration (thesis §4.2.2).
-    pub(super) fn takes_part_in_elections(&self) -> bool {
+    pub(super) fn participates_in_elections(&self) -> bool {
         let is_voter = |configuration: &Configuration| configuration.is_voter(self.config.id);
         let committed = self.log.configuration_at(self.commit);
         is_voter(self.log.configuration()) || committed.is_some_and(|(_, committed)| is_voter(committed))

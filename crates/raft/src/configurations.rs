@@ -56,7 +56,7 @@ impl Configurations {
     pub(super) fn truncate(&mut self, first: LogIndex) {
         assert!(first > self.first_index(), "the first configuration is committed and stays");
         while self.latest().0 >= first {
-            mark!(ConfigurationUndone);
+            mark!(ConfigurationRolledBack);
             self.0.pop_back();
         }
     }

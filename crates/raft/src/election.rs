@@ -93,7 +93,7 @@ impl Raft {
     }
 
     /// A request from the leader of the current term has arrived.
-    pub(super) fn leader_heard(&mut self, leader: NodeId) {
+    pub(super) fn record_leader_contact(&mut self, leader: NodeId) {
         self.role = Role::Follower(Follower { leader: Some(leader), silent_ticks: 0 });
         self.stop_polling_if_led();
     }
@@ -144,12 +144,12 @@ impl Raft {
         if !self.may_campaign() {
             return;
         }
-        if !self.takes_part_in_elections() {
-            self.ask_who_is_a_member(out);
+        if !self.participates_in_elections() {
+            self.probe_membership(out);
             return;
         }
         if !self.log.configuration().is_voter(self.config.id) {
-            mark!(OutsiderCampaigns);
+            mark!(NonVoterCampaigns);
         }
         if matches!(self.role, Role::Candidate(_)) {
             mark!(SplitVote);
@@ -161,12 +161,12 @@ impl Raft {
 
     /// A learner that no longer hears the leader may have been removed: nobody sends it the entry that says so. Whoever
     /// answers a removed node refuses it, and any other answer is of no use to a learner.
-    fn ask_who_is_a_member(&mut self, out: &mut Effects) {
+    fn probe_membership(&mut self, out: &mut Effects) {
         // It may not have received the entry that added it, and then it never will.
         let index = self.log.configuration_index();
-        let has_heard_nothing = index == LogIndex::ZERO || index < self.config.added_index;
-        if has_heard_nothing || self.log.configuration().contains(self.config.id) {
-            mark!(LearnerAsks);
+        let is_uninitialized = index == LogIndex::ZERO || index < self.config.added_index;
+        if is_uninitialized || self.log.configuration().contains(self.config.id) {
+            mark!(LearnerChecksMembership);
             self.send_pre_votes(out);
         }
     }
@@ -221,7 +221,7 @@ impl Raft {
     }
 
     /// A candidate asks for a vote or a pre-vote.
-    pub(super) fn vote_requested(
+    pub(super) fn handle_vote_request(
         &mut self,
         from: NodeId,
         reply_to: ReplyTo,
@@ -315,7 +315,12 @@ impl Raft {
     }
 
     /// A voter's response.
-    pub(super) fn vote_answered(&mut self, from: NodeId, response: RequestVoteResponse, out: &mut Effects) {
+    pub(super) fn handle_vote_response(
+        &mut self,
+        from: NodeId,
+        response: RequestVoteResponse,
+        out: &mut Effects,
+    ) {
         let promised_only = response.pre_vote && response.granted;
         // A granted pre-vote carries the term that was asked for, which nobody has taken yet.
         if !promised_only && response.term > self.term() {
@@ -335,7 +340,7 @@ impl Raft {
             }
             // A late response: its election is over, one way or another.
             _ => {
-                mark!(LateVoteAnswer);
+                mark!(LateVoteResponse);
                 return;
             }
         };
@@ -361,7 +366,7 @@ impl Raft {
 
     /// Becomes a follower without a leader. An election may be under way, so the first poll waits for one step.
     pub(super) fn step_down(&mut self, out: &mut Effects) {
-        self.lose_reads(out);
+        self.fail_pending_reads(out);
         self.role = Role::Follower(Follower::default());
         self.restart_backoff();
     }

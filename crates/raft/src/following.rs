@@ -13,7 +13,7 @@ use super::message::{AppendEntries, AppendEntriesResponse, AppendResult, Outgoin
 
 impl Raft {
     /// A leader's entries, or its heartbeat.
-    pub(super) fn append_requested(
+    pub(super) fn handle_append_request(
         &mut self,
         from: NodeId,
         reply_to: ReplyTo,
@@ -23,9 +23,16 @@ impl Raft {
         if request.term < self.term() {
             // The response tells an old leader that it was deposed, and tells a cluster with lower terms this node's
             // term. A node that refused silently would be stuck.
-            mark!(OldLeaderAnswered);
+            mark!(StaleLeaderRejected);
             let conflict = self.conflict(request.prev);
-            self.answer(from, reply_to, request, AppendResult::Conflict { conflict }, WriteSeq::ZERO, out);
+            self.respond_to_append(
+                from,
+                reply_to,
+                request,
+                AppendResult::Conflict { conflict },
+                WriteSeq::ZERO,
+                out,
+            );
             return Ok(());
         }
         if request.term > self.term() {
@@ -35,7 +42,14 @@ impl Raft {
         if !self.has(from, request.prev)? {
             mark!(FollowerConflict);
             let conflict = self.conflict(request.prev);
-            self.answer(from, reply_to, request, AppendResult::Conflict { conflict }, WriteSeq::ZERO, out);
+            self.respond_to_append(
+                from,
+                reply_to,
+                request,
+                AppendResult::Conflict { conflict },
+                WriteSeq::ZERO,
+                out,
+            );
             return Ok(());
         }
         self.take_entries(from, request, out)?;
@@ -45,7 +59,7 @@ impl Raft {
             mark!(CommitBounded);
         }
         self.raise_commit(request.commit.min(last), out);
-        let (match_index, rests_on) = if request.entries.is_empty() {
+        let (match_index, depends_on) = if request.entries.is_empty() {
             (last.min(self.log.persisted()), WriteSeq::ZERO)
         } else {
             (last, self.log.durable_with(last))
@@ -55,7 +69,7 @@ impl Raft {
         } else {
             AppendResult::Matched { match_index }
         };
-        self.answer(from, reply_to, request, result, rests_on, out);
+        self.respond_to_append(from, reply_to, request, result, depends_on, out);
         Ok(())
     }
 
@@ -72,8 +86,8 @@ impl Raft {
             return Err(Halt::TwoLeaders { term: self.term(), first, second: leader });
         }
         self.term_leader = Some(leader);
-        self.fitness.leader_heard();
-        self.leader_heard(leader);
+        self.eligibility.record_leader_contact();
+        self.record_leader_contact(leader);
         Ok(())
     }
 
@@ -143,24 +157,24 @@ impl Raft {
         }
     }
 
-    fn answer(
+    fn respond_to_append(
         &mut self,
         to: NodeId,
         reply_to: ReplyTo,
         request: &AppendEntries,
         result: AppendResult,
-        rests_on: WriteSeq,
+        depends_on: WriteSeq,
         out: &mut Effects,
     ) {
         let response = AppendEntriesResponse {
             term: self.term(),
             request_id: request.request_id,
             read_round: request.read_round,
-            can_lead: self.is_fit(),
-            disk_full: self.fitness.is_full(),
+            can_lead: self.is_eligible(),
+            disk_full: self.eligibility.is_full(),
             result,
         };
         let message = Outgoing::Response { to, reply_to, response: Response::AppendEntries(response) };
-        self.promises.send(message, rests_on, out);
+        self.promises.send(message, depends_on, out);
     }
 }

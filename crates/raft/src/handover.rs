@@ -19,13 +19,13 @@ use super::{Halt, Raft, Role};
 
 /// A node that cannot lead lets this many election timeouts pass before it campaigns, so that any other node goes
 /// first. It campaigns in the end because reads need a leader, even an unfit one.
-const PASSED_TIMEOUTS: u32 = 3;
+const DEFERRED_TIMEOUTS: u32 = 3;
 
 /// A leader whose flush is stuck hands over only if a successor stays better off for the election timeout divided by this.
 ///
 /// Disks that are one stall together. But under load, a follower that has just flushed is stuck a little later than the leader,
 /// and says so only with its next response. And when the disk comes back, any of the flushes may end first.
-const OUTPACED_SHARE: u32 = 2;
+const OUTPACED_DIVISOR: u32 = 2;
 
 /// Leadership is being handed over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(super) struct Handover {
 
 /// What keeps a node from leading.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Fitness {
+pub(super) struct Eligibility {
     /// The disk of the log has no space for more commands.
     full: bool,
     /// It is about to stop.
@@ -56,11 +56,11 @@ pub enum HandoverRefusal {
     /// This node does not lead.
     NotLeader,
     /// The successor leads already.
-    LeadsAlready,
+    AlreadyLeader,
     /// The successor has no vote.
     NotVoter,
     /// Leadership is being handed over already.
-    UnderWay {
+    InProgress {
         /// The successor.
         to: NodeId,
     },
@@ -76,10 +76,10 @@ pub enum HandoverRefusal {
     /// The successor's disk is full or stuck in a flush, it is about to stop, or it still loads its state.
     CannotLead,
     /// No other node can lead now.
-    Nobody,
+    NoSuccessor,
 }
 
-impl Fitness {
+impl Eligibility {
     pub(super) fn set_full(&mut self, full: bool) {
         self.full = full;
         self.leaderless_ticks = 0;
@@ -95,7 +95,7 @@ impl Fitness {
     }
 
     /// Whether anything but a slow flush keeps it from leading.
-    fn is_hindered(&self) -> bool {
+    fn is_blocked(&self) -> bool {
         self.full || self.leaving || self.loading
     }
 
@@ -108,7 +108,7 @@ impl Fitness {
         self.flushing_ticks = 0;
     }
 
-    pub(super) fn leader_heard(&mut self) {
+    pub(super) fn record_leader_contact(&mut self) {
         self.leaderless_ticks = 0;
     }
 }
@@ -116,7 +116,7 @@ impl Fitness {
 impl Raft {
     /// Whether this node's disk takes writes: it is not full, and no flush takes longer than an election timeout.
     pub fn can_write(&self) -> bool {
-        !self.fitness.full && !self.is_stuck()
+        !self.eligibility.full && !self.is_stuck()
     }
 
     /// The voters whose disks have no space for more commands, as far as this leader knows, if the others are no majority;
@@ -125,7 +125,7 @@ impl Raft {
     pub fn full_majority(&self) -> Vec<NodeId> {
         let Some(leader) = self.as_leader() else { return Vec::new() };
         let is_full =
-            |node: &NodeId| if *node == self.config.id { self.fitness.full } else { self.is_full(*node) };
+            |node: &NodeId| if *node == self.config.id { self.eligibility.full } else { self.is_full(*node) };
         let is_silent = |node| leader.progress(node).is_some_and(|peer| peer.is_silent(&self.config));
         let configuration = self.log.configuration();
         match configuration.vote_result(|node| Some(!is_full(&node) && !is_silent(node))) {
@@ -136,22 +136,22 @@ impl Raft {
 
     /// Whether this node can lead: it is fit, and has not lost its vote.
     pub(super) fn can_lead(&self) -> bool {
-        self.is_fit() && !self.is_retired()
+        self.is_eligible() && !self.is_retired()
     }
 
     /// Whether its disk takes writes, it has its state, and it is not about to stop.
-    pub(super) fn is_fit(&self) -> bool {
-        !self.is_stuck() && !self.fitness.is_hindered()
+    pub(super) fn is_eligible(&self) -> bool {
+        !self.is_stuck() && !self.eligibility.is_blocked()
     }
 
     /// Whether a flush of this node has taken longer than an election timeout, and has not ended.
     pub fn is_stuck(&self) -> bool {
-        self.fitness.flushing_ticks >= self.config.election_timeout_ticks
+        self.eligibility.flushing_ticks >= self.config.election_timeout_ticks
     }
 
     /// Whether this leader's flush is stuck, and it waits to see whether a successor stays better off.
     pub fn waits_to_hand_over(&self) -> bool {
-        let ticks = 1..=self.config.election_timeout_ticks / OUTPACED_SHARE;
+        let ticks = 1..=self.config.election_timeout_ticks / OUTPACED_DIVISOR;
         self.is_stuck() && self.as_leader().is_some_and(|leader| ticks.contains(&leader.outpaced_ticks))
     }
 
@@ -160,9 +160,9 @@ impl Raft {
         if self.can_lead() || self.is_only_voter() {
             return true;
         }
-        mark!(CampaignLeft);
+        mark!(CampaignDeferred);
         !self.is_stuck()
-            && self.fitness.leaderless_ticks >= PASSED_TIMEOUTS * self.config.election_timeout_ticks
+            && self.eligibility.leaderless_ticks >= DEFERRED_TIMEOUTS * self.config.election_timeout_ticks
     }
 
     /// On a leader: the node to which leadership is being handed over.
@@ -182,10 +182,10 @@ impl Raft {
     pub fn may_hand_over_to(&self, to: NodeId) -> Result<(), HandoverRefusal> {
         let leader = self.as_leader().ok_or(HandoverRefusal::NotLeader)?;
         if let Some(Handover { to, .. }) = leader.handover {
-            return Err(HandoverRefusal::UnderWay { to });
+            return Err(HandoverRefusal::InProgress { to });
         }
         if to == self.config.id {
-            return Err(HandoverRefusal::LeadsAlready);
+            return Err(HandoverRefusal::AlreadyLeader);
         }
         if !self.log.configuration().is_voter(to) {
             return Err(HandoverRefusal::NotVoter);
@@ -195,12 +195,12 @@ impl Raft {
             return Err(HandoverRefusal::Silent);
         }
         let (match_index, last_index) = (peer.match_index(), self.log.last().index);
-        if match_index < self.near_the_end() {
+        if match_index < self.catch_up_index() {
             return Err(HandoverRefusal::Behind { match_index, last_index });
         }
         // What was flushed there while this node's own flush is stuck shows that its disk works.
-        let shows_a_flush = !self.is_stuck() || match_index > self.log.persisted();
-        if !peer.can_lead() || !shows_a_flush {
+        let has_flushed = !self.is_stuck() || match_index > self.log.persisted();
+        if !peer.can_lead() || !has_flushed {
             return Err(HandoverRefusal::CannotLead);
         }
         Ok(())
@@ -208,7 +208,7 @@ impl Raft {
 
     /// On a leader: a peer that has the log up to this index has almost all of it. The rest is little enough to be in
     /// flight at once.
-    pub(super) fn near_the_end(&self) -> LogIndex {
+    pub(super) fn catch_up_index(&self) -> LogIndex {
         let first_own = self.as_leader().map_or(LogIndex::ZERO, Leader::first_own);
         // A stuck leader calls this at each tick, so it looks at no more of the log than that.
         let near = self.log.index_before(self.log.last().index, self.config.max_inflight_bytes as u64);
@@ -222,7 +222,7 @@ impl Raft {
     pub fn successor(&self) -> Result<NodeId, HandoverRefusal> {
         let configuration = self.log.configuration();
         match self.successor_among(configuration.incoming()) {
-            Err(HandoverRefusal::Nobody) => self.successor_among(&configuration.voters()),
+            Err(HandoverRefusal::NoSuccessor) => self.successor_among(&configuration.voters()),
             settled => settled,
         }
     }
@@ -234,11 +234,11 @@ impl Raft {
     pub fn successor_among(&self, voters: &BTreeSet<NodeId>) -> Result<NodeId, HandoverRefusal> {
         let leader = self.as_leader().ok_or(HandoverRefusal::NotLeader)?;
         if let Some(Handover { to, .. }) = leader.handover {
-            return Err(HandoverRefusal::UnderWay { to });
+            return Err(HandoverRefusal::InProgress { to });
         }
         let able = voters.iter().rev().copied().filter(|&voter| self.may_hand_over_to(voter).is_ok());
         let best = able.max_by_key(|&voter| leader.progress(voter).map(Progress::match_index));
-        best.ok_or(HandoverRefusal::Nobody)
+        best.ok_or(HandoverRefusal::NoSuccessor)
     }
 
     /// Begins a handover. Does nothing if [`Self::may_hand_over_to`] refuses it: the caller has checked that.
@@ -246,7 +246,7 @@ impl Raft {
         if self.may_hand_over_to(to).is_err() {
             return;
         }
-        mark!(HandoverBegun);
+        mark!(HandoverStarted);
         if let Role::Leader(leader) = &mut self.role {
             leader.handover = Some(Handover { to, left_ticks: self.config.election_timeout_ticks });
         }
@@ -267,14 +267,14 @@ impl Raft {
 
     /// Time passes for a leader: a handover may have taken too long, or this node may have to begin one.
     pub(super) fn tick_handover(&mut self, out: &mut Effects) {
-        let is_outpaced = self.is_stuck() && self.successor() != Err(HandoverRefusal::Nobody);
+        let is_outpaced = self.is_stuck() && self.successor() != Err(HandoverRefusal::NoSuccessor);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.outpaced_ticks = if is_outpaced { leader.outpaced_ticks.saturating_add(1) } else { 0 };
         leader.no_handover_ticks = leader.no_handover_ticks.saturating_sub(1);
         if let Some(handover) = &mut leader.handover {
             handover.left_ticks -= 1;
             if handover.left_ticks == 0 {
-                mark!(HandoverGivenUp);
+                mark!(HandoverTimedOut);
                 leader.handover = None;
                 leader.no_handover_ticks = self.config.election_timeout_ticks;
                 if self.is_retired() {
@@ -283,33 +283,35 @@ impl Raft {
                 }
             }
         }
-        self.hand_over_if_unable(out);
+        self.hand_over_if_ineligible(out);
     }
 
     /// The disk of the log has filled up, or has space again.
-    pub(super) fn disk_filled(&mut self, full: bool, out: &mut Effects) {
-        self.fitness.set_full(full);
-        self.hand_over_if_unable(out);
+    pub(super) fn set_disk_full(&mut self, full: bool, out: &mut Effects) {
+        self.eligibility.set_full(full);
+        self.hand_over_if_ineligible(out);
     }
 
     /// The state of an installed database file is being loaded, or is there.
-    pub(super) fn state_loads(&mut self, loading: bool, out: &mut Effects) {
-        self.fitness.set_loading(loading);
-        self.hand_over_if_unable(out);
+    pub(super) fn set_loading(&mut self, loading: bool, out: &mut Effects) {
+        self.eligibility.set_loading(loading);
+        self.hand_over_if_ineligible(out);
     }
 
     /// This node is about to stop.
     pub(super) fn leave(&mut self, out: &mut Effects) {
-        self.fitness.leaving = true;
-        self.hand_over_if_unable(out);
+        self.eligibility.leaving = true;
+        self.hand_over_if_ineligible(out);
     }
 
     /// If this leader is no longer fit to lead, it hands over to a node that is. If there is none, it goes on leading,
     /// unless it has lost its vote: then it steps down.
-    pub(super) fn hand_over_if_unable(&mut self, out: &mut Effects) {
+    pub(super) fn hand_over_if_ineligible(&mut self, out: &mut Effects) {
         let Some(leader) = self.as_leader() else { return };
         let is_outpaced = self.is_stuck() && leader.outpaced_ticks > 0 && !self.waits_to_hand_over();
-        if leader.no_handover_ticks > 0 || !(is_outpaced || self.fitness.is_hindered() || self.is_retired()) {
+        if leader.no_handover_ticks > 0
+            || !(is_outpaced || self.eligibility.is_blocked() || self.is_retired())
+        {
             return;
         }
         if self.is_retired() {
@@ -317,10 +319,10 @@ impl Raft {
         }
         match self.successor() {
             Ok(successor) => {
-                mark!(HandoverOfTheUnable);
+                mark!(HandoverWhenIneligible);
                 self.hand_over(successor, out);
             }
-            Err(HandoverRefusal::Nobody) if self.is_retired() => self.step_down(out),
+            Err(HandoverRefusal::NoSuccessor) if self.is_retired() => self.step_down(out),
             Err(_) => {}
         }
     }
@@ -352,19 +354,19 @@ impl Raft {
             mark!(HandoverDeclined);
             return;
         }
-        mark!(TakenOver);
+        mark!(HandoverAccepted);
         self.campaign(true, out);
     }
 
     /// The response of the node that was told to campaign: in a higher term it has, in this one it does not.
-    pub(super) fn timeout_now_answered(&mut self, from: NodeId, term: Term, out: &mut Effects) {
+    pub(super) fn handle_timeout_now_response(&mut self, from: NodeId, term: Term, out: &mut Effects) {
         if term > self.term() {
             self.adopt_term(term, out);
         } else if term == self.term()
             && let Role::Leader(leader) = &mut self.role
         {
             leader.end_handover_to(from);
-            self.hand_over_if_unable(out);
+            self.hand_over_if_ineligible(out);
         }
     }
 }

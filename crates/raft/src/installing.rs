@@ -16,7 +16,7 @@ use super::message::{InstallSnapshot, InstallSnapshotResponse, Outgoing, ReplyTo
 
 impl Raft {
     /// A leader's database file has arrived.
-    pub(super) fn install_requested(
+    pub(super) fn handle_install_request(
         &mut self,
         from: NodeId,
         reply_to: ReplyTo,
@@ -28,8 +28,8 @@ impl Raft {
         if term < self.term() {
             // Another leader may send the rest of its log. The file is right nevertheless: whoever holds its bytes may
             // offer them to the next leader.
-            mark!(OldLeaderAnswered);
-            self.answer_install(from, reply_to, false, WriteSeq::ZERO, out);
+            mark!(StaleLeaderRejected);
+            self.respond_to_install(from, reply_to, false, WriteSeq::ZERO, out);
             return Ok(());
         }
         if term > self.term() {
@@ -52,21 +52,21 @@ impl Raft {
             out.installed = Some(last);
             self.raise_commit(last.index, out);
         }
-        let rests_on = self.log.durable_with(self.commit);
-        self.answer_install(from, reply_to, true, rests_on, out);
+        let depends_on = self.log.durable_with(self.commit);
+        self.respond_to_install(from, reply_to, true, depends_on, out);
         Ok(())
     }
 
-    fn answer_install(
+    fn respond_to_install(
         &mut self,
         to: NodeId,
         reply_to: ReplyTo,
         installed: bool,
-        rests_on: WriteSeq,
+        depends_on: WriteSeq,
         out: &mut Effects,
     ) {
         let response = InstallSnapshotResponse { term: self.term(), commit: self.commit, installed };
         let message = Outgoing::Response { to, reply_to, response: Response::InstallSnapshot(response) };
-        self.promises.send(message, rests_on, out);
+        self.promises.send(message, depends_on, out);
     }
 }

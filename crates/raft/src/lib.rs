@@ -80,7 +80,7 @@ pub use message::{
 pub use quorum::{Configuration, VoteResult};
 
 use election::{Candidate, Election, Follower};
-use handover::Fitness;
+use handover::Eligibility;
 use promises::Promises;
 use replication::Leader;
 
@@ -96,7 +96,7 @@ pub struct Raft {
     log: LogView,
     commit: LogIndex,
     promises: Promises,
-    fitness: Fitness,
+    eligibility: Eligibility,
     /// The leader that this node has seen in the current term. Kept even when the node stops following that leader.
     term_leader: Option<NodeId>,
     election: Election,
@@ -161,7 +161,7 @@ impl Raft {
             role: Role::Follower(Follower::default()),
             commit,
             promises: Promises::new(hard_state),
-            fitness: Fitness::default(),
+            eligibility: Eligibility::default(),
             term_leader: None,
             election: Election::default(),
             read_round: 0,
@@ -194,15 +194,15 @@ impl Raft {
             Input::Tick => self.tick(out),
             // A leader's entries, or its heartbeat.
             Input::Request { from, reply_to, request: Request::AppendEntries(request) } => {
-                return self.append_requested(from, reply_to, &request, out);
+                return self.handle_append_request(from, reply_to, &request, out);
             }
             // A candidate asks for a vote or a pre-vote.
             Input::Request { from, reply_to, request: Request::RequestVote(request) } => {
-                self.vote_requested(from, reply_to, request, out);
+                self.handle_vote_request(from, reply_to, request, out);
             }
             // A leader's database file has arrived.
             Input::Request { from, reply_to, request: Request::InstallSnapshot(request) } => {
-                return self.install_requested(from, reply_to, request, out);
+                return self.handle_install_request(from, reply_to, request, out);
             }
             // The leader tells this node to take over.
             Input::Request { from, reply_to, request: Request::TimeoutNow(request) } => {
@@ -210,19 +210,19 @@ impl Raft {
             }
             // A follower's response.
             Input::Response { from, response: Response::AppendEntries(response) } => {
-                self.append_answered(from, response, out);
+                self.handle_append_response(from, response, out);
             }
             // The response of a follower that has a database file.
             Input::Response { from, response: Response::InstallSnapshot(response) } => {
-                self.install_answered(from, response, out);
+                self.handle_install_response(from, response, out);
             }
             // A voter's response.
             Input::Response { from, response: Response::RequestVote(response) } => {
-                self.vote_answered(from, response, out);
+                self.handle_vote_response(from, response, out);
             }
             // The response of a node that was told to take over.
             Input::Response { from, response: Response::TimeoutNow(response) } => {
-                self.timeout_now_answered(from, response.term, out);
+                self.handle_timeout_now_response(from, response.term, out);
             }
             // Commands for the log.
             Input::Propose { sizes_bytes } => self.propose(&sizes_bytes, out),
@@ -235,7 +235,7 @@ impl Raft {
             Input::Persisted { write } => {
                 self.promises.persist(write, out);
                 self.log.persist(write);
-                self.fitness.flushed();
+                self.eligibility.flushed();
                 self.count_own_vote(out);
                 self.advance_commit(out);
             }
@@ -248,9 +248,9 @@ impl Raft {
             // Leadership should go to another node.
             Input::HandOver { to } => self.hand_over(to, out),
             // The disk has filled up, or has space again.
-            Input::DiskFull { full } => self.disk_filled(full, out),
+            Input::DiskFull { full } => self.set_disk_full(full, out),
             // The state of an installed database file is missing, or is there.
-            Input::Loading { loading } => self.state_loads(loading, out),
+            Input::Loading { loading } => self.set_loading(loading, out),
             // This node is about to stop.
             Input::Leave => self.leave(out),
             // The log drops its first entries, which followers may still need.
@@ -260,7 +260,7 @@ impl Raft {
     }
 
     fn tick(&mut self, out: &mut Effects) {
-        self.fitness.tick(self.promises.pending_writes() > 0, self.is_leader());
+        self.eligibility.tick(self.promises.pending_writes() > 0, self.is_leader());
         match self.role {
             Role::Leader(_) => self.tick_leader(out),
             Role::Follower(_) | Role::Candidate(_) => self.tick_election(out),

@@ -164,11 +164,11 @@ impl LogView {
     pub fn index_before(&self, last: LogIndex, max_bytes: u64) -> LogIndex {
         let mut left_bytes = max_bytes;
         let mut index = last.min(self.last().index).max(self.log_start.index);
-        while let Some(place) =
-            index.distance_from(self.log_start.index).and_then(|place| place.checked_sub(1))
+        while let Some(position) =
+            index.distance_from(self.log_start.index).and_then(|position| position.checked_sub(1))
         {
-            let place = usize::try_from(place).expect("sizes are in memory");
-            let Some(left) = left_bytes.checked_sub(u64::from(self.sizes_bytes[place])) else { break };
+            let position = usize::try_from(position).expect("sizes are in memory");
+            let Some(left) = left_bytes.checked_sub(u64::from(self.sizes_bytes[position])) else { break };
             left_bytes = left;
             index = index.prev().expect("it is past the log start");
         }

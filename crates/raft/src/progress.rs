@@ -46,7 +46,7 @@ pub(super) struct Progress {
     last_request_id: u64,
     stale_through: u64,
     /// The highest commit index that was sent to the peer.
-    commit_told: LogIndex,
+    commit_sent: LogIndex,
     /// The highest round of leadership confirmation that the peer answered.
     read_round: u64,
     /// Ticks since the last response.
@@ -107,7 +107,7 @@ impl Progress {
             is_busy: false,
             last_request_id,
             stale_through: last_request_id,
-            commit_told: LogIndex::ZERO,
+            commit_sent: LogIndex::ZERO,
             read_round: 0,
             silent_ticks: 0,
             can_lead: true,
@@ -159,7 +159,7 @@ impl Progress {
         &mut self,
         log: &LogView,
         config: &Config,
-        says: LeaderHeader,
+        header: LeaderHeader,
     ) -> Option<AppendEntries> {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         let State::Replicate(in_flight) = &mut self.state else { return None };
@@ -167,13 +167,13 @@ impl Progress {
         if in_flight.stalled_ticks < config.election_timeout_ticks {
             return None;
         }
-        mark!(Unanswered);
+        mark!(ReplicationStalled);
         in_flight.stalled_ticks = 0;
-        Some(AppendEntries { trails_entries: true, ..self.message_at_next(log, Vec::new(), says) })
+        Some(AppendEntries { trails_entries: true, ..self.message_at_next(log, Vec::new(), header) })
     }
 
     /// The peer responded in the leader's term.
-    pub(super) fn heard(&mut self, read_round: u64, can_lead: bool, disk_full: bool) {
+    pub(super) fn record_response(&mut self, read_round: u64, can_lead: bool, disk_full: bool) {
         self.silent_ticks = 0;
         self.read_round = self.read_round.max(read_round);
         self.can_lead = can_lead;
@@ -186,7 +186,7 @@ impl Progress {
     }
 
     /// The peer responded to a database file in the leader's term.
-    pub(super) fn heard_of_install(&mut self) {
+    pub(super) fn record_install_response(&mut self) {
         self.silent_ticks = 0;
     }
 
@@ -196,7 +196,7 @@ impl Progress {
             mark!(StaleAck);
             return false;
         }
-        let news = self.raise_match(match_index, log);
+        let advanced = self.raise_match(match_index, log);
         match &mut self.state {
             // The probe matched, or another request at or past the probed index did: from here on, entries do not wait
             // for responses. Entries that match but are not durable there are sent once more, so that their flush is
@@ -215,7 +215,7 @@ impl Progress {
             State::Snapshot => {
                 self.next_index = self.next_index.max(self.match_index.next());
                 if self.next_index > log.log_start().index {
-                    self.look_at(self.next_index, log);
+                    self.probe_at(self.next_index, log);
                 }
             }
             State::Replicate(in_flight) => {
@@ -223,7 +223,7 @@ impl Progress {
                 self.next_index = self.next_index.max(self.match_index.next());
             }
         }
-        news
+        advanced
     }
 
     /// The peer has no credit for entries now.
@@ -233,20 +233,20 @@ impl Progress {
             return false;
         }
         mark!(BusyFollower);
-        let news = self.raise_match(match_index, log);
-        self.look_at(self.match_index.next(), log);
+        let advanced = self.raise_match(match_index, log);
+        self.probe_at(self.match_index.next(), log);
         (self.paused, self.is_busy) = (true, true);
-        news
+        advanced
     }
 
     fn raise_match(&mut self, match_index: LogIndex, log: &LogView) -> bool {
-        let news = match_index > self.match_index;
-        if news {
+        let advanced = match_index > self.match_index;
+        if advanced {
             self.match_index = match_index;
             self.match_term = log.term_at(match_index).ok();
             self.matched_after = self.last_request_id;
         }
-        news
+        advanced
     }
 
     /// The peer's log lacks the entry that the request follows. `conflict` is an entry of its log, at or before that
@@ -269,8 +269,8 @@ impl Progress {
             mark!(AcknowledgedLost);
             let acknowledged = std::mem::replace(&mut self.match_index, LogIndex::ZERO);
             self.match_term = Some(Term::ZERO);
-            self.commit_told = LogIndex::ZERO;
-            self.look_at(conflict.index.next(), log);
+            self.commit_sent = LogIndex::ZERO;
+            self.probe_at(conflict.index.next(), log);
             return Some(acknowledged);
         }
         // Between `last_at_most` and the conflict, all our entries have later terms than any of the peer's, so none
@@ -285,7 +285,7 @@ impl Progress {
         let lowest = self.match_index.next();
         let highest = self.next_index.prev().expect("the next index is above the match");
         if highest >= lowest {
-            self.look_at(candidate.clamp(lowest, highest), log);
+            self.probe_at(candidate.clamp(lowest, highest), log);
         }
         None
     }
@@ -294,11 +294,11 @@ impl Progress {
     /// than was known.
     pub(super) fn installed(&mut self, commit: LogIndex, log: &LogView) -> bool {
         self.transfer = false;
-        let news = self.raise_match(commit, log);
+        let advanced = self.raise_match(commit, log);
         if matches!(self.state, State::Snapshot) || self.next_index <= self.match_index {
-            self.look_at(self.match_index.next(), log);
+            self.probe_at(self.match_index.next(), log);
         }
-        news
+        advanced
     }
 
     /// A transfer ended in another way: if the peer still needs a snapshot, one is asked for at the next heartbeat.
@@ -314,8 +314,8 @@ impl Progress {
     /// on.
     pub(super) fn needs_snapshot(&mut self, config: &Config) -> bool {
         // Send no file to a peer that is probably dead. A response to a heartbeat shows that it is alive.
-        let heard = !self.is_silent(config);
-        let needs = matches!(self.state, State::Snapshot) && !self.transfer && !self.paused && heard;
+        let is_responsive = !self.is_silent(config);
+        let needs = matches!(self.state, State::Snapshot) && !self.transfer && !self.paused && is_responsive;
         if needs {
             mark!(SnapshotNeeded);
             self.transfer = true;
@@ -337,8 +337,8 @@ impl Progress {
             State::Probe { .. } | State::Snapshot => self.next_index,
             State::Replicate(_) => self.match_index.next(),
         };
-        self.look_at(next, log);
-        self.commit_told = LogIndex::ZERO;
+        self.probe_at(next, log);
+        self.commit_sent = LogIndex::ZERO;
         self.paused = true;
     }
 
@@ -347,9 +347,9 @@ impl Progress {
         &mut self,
         log: &LogView,
         config: &Config,
-        says: LeaderHeader,
+        header: LeaderHeader,
     ) -> Option<AppendEntries> {
-        let room = match &self.state {
+        let has_capacity = match &self.state {
             State::Probe { outstanding } => outstanding.is_none(),
             State::Replicate(in_flight) => {
                 in_flight.messages.len() < config.max_inflight_messages
@@ -357,7 +357,7 @@ impl Progress {
             }
             State::Snapshot => false,
         };
-        if self.paused || !room || self.next_index > log.last().index {
+        if self.paused || !has_capacity || self.next_index > log.last().index {
             return None;
         }
         let mut entries = log.entries(self.next_index, config.max_append_entries, config.max_append_bytes);
@@ -365,8 +365,10 @@ impl Progress {
         if matches!(self.state, State::Probe { .. }) && bytes > MAX_PROBE_BYTES && !self.is_busy {
             entries.clear();
         }
-        let message =
-            AppendEntries { trails_entries: entries.is_empty(), ..self.message_at_next(log, entries, says) };
+        let message = AppendEntries {
+            trails_entries: entries.is_empty(),
+            ..self.message_at_next(log, entries, header)
+        };
         let last = message.prev.index.plus(message.entries.len() as u64);
         match &mut self.state {
             State::Probe { outstanding } => *outstanding = Some(message.request_id),
@@ -384,16 +386,16 @@ impl Progress {
         &mut self,
         log: &LogView,
         config: &Config,
-        says: LeaderHeader,
+        header: LeaderHeader,
     ) -> AppendEntries {
         self.paused = false;
         if let State::Replicate(_) | State::Snapshot = self.state {
-            return self.heartbeat(says);
+            return self.heartbeat(header);
         }
         // An unanswered probe may be waiting for the peer's disk. Probe again without entries: the response to that
         // does not wait for the disk.
-        self.next_append(log, config, says).unwrap_or_else(|| {
-            let message = self.message_at_next(log, Vec::new(), says);
+        self.next_append(log, config, header).unwrap_or_else(|| {
+            let message = self.message_at_next(log, Vec::new(), header);
             self.state = State::Probe { outstanding: Some(message.request_id) };
             message
         })
@@ -401,44 +403,44 @@ impl Progress {
 
     /// A heartbeat. It follows the last entry that the peer is known to have, so it requires and commits nothing
     /// else. A peer that has lost that entry says so, even if the entry is gone from this log.
-    pub(super) fn heartbeat(&mut self, says: LeaderHeader) -> AppendEntries {
+    pub(super) fn heartbeat(&mut self, header: LeaderHeader) -> AppendEntries {
         // If the term is unknown, the heartbeat follows the origin, which every log has.
         let prev = self.match_term.map_or(EntryId::ORIGIN, |term| EntryId::new(term, self.match_index));
-        self.message(prev, Vec::new(), says)
+        self.message(prev, Vec::new(), header)
     }
 
     /// A heartbeat, if the peer may learn a higher commit index and no message in flight will carry it. A peer that
     /// needs a snapshot learns it from the file.
-    pub(super) fn commit_news(&mut self, says: LeaderHeader) -> Option<AppendEntries> {
+    pub(super) fn commit_notice(&mut self, header: LeaderHeader) -> Option<AppendEntries> {
         let idle = self.in_flight().0 == 0 && !matches!(self.state, State::Snapshot);
-        let is_news = idle && says.commit.min(self.match_index) > self.commit_told;
-        is_news.then(|| AppendEntries { is_notice: true, ..self.heartbeat(says) })
+        let should_notify = idle && header.commit.min(self.match_index) > self.commit_sent;
+        should_notify.then(|| AppendEntries { is_notice: true, ..self.heartbeat(header) })
     }
 
     fn message_at_next(
         &mut self,
         log: &LogView,
         entries: Vec<EntryMeta>,
-        says: LeaderHeader,
+        header: LeaderHeader,
     ) -> AppendEntries {
         let prev = self.next_index.prev().expect("the next index is above the match");
         let term =
             log.term_at(prev).expect("the next index is past the log start and at most one past the end");
-        self.message(EntryId::new(term, prev), entries, says)
+        self.message(EntryId::new(term, prev), entries, header)
     }
 
-    fn message(&mut self, prev: EntryId, entries: Vec<EntryMeta>, says: LeaderHeader) -> AppendEntries {
+    fn message(&mut self, prev: EntryId, entries: Vec<EntryMeta>, header: LeaderHeader) -> AppendEntries {
         self.last_request_id += 1;
-        let commit = says.commit.min(prev.index.plus(entries.len() as u64));
-        self.commit_told = self.commit_told.max(commit);
+        let commit = header.commit.min(prev.index.plus(entries.len() as u64));
+        self.commit_sent = self.commit_sent.max(commit);
         AppendEntries {
-            term: says.term,
+            term: header.term,
             prev,
             entries,
             configurations: Vec::new(),
             commit,
             request_id: self.last_request_id,
-            read_round: says.read_round,
+            read_round: header.read_round,
             is_notice: false,
             trails_entries: false,
             clipped: false,
@@ -447,7 +449,7 @@ impl Progress {
 
     /// Probes where the logs agree, with the entry at this index as the next one. If that entry is gone, the peer needs a
     /// snapshot.
-    fn look_at(&mut self, next_index: LogIndex, log: &LogView) {
+    fn probe_at(&mut self, next_index: LogIndex, log: &LogView) {
         self.state = if next_index > log.log_start().index {
             State::Probe { outstanding: None }
         } else {

@@ -97,8 +97,8 @@ impl Promises {
     }
 
     /// Sends a message that rests on a write and on the term, once both are durable.
-    pub(super) fn send(&mut self, message: Outgoing, rests_on: WriteSeq, out: &mut Effects) {
-        let needs = rests_on.max(self.hard_state_write);
+    pub(super) fn send(&mut self, message: Outgoing, depends_on: WriteSeq, out: &mut Effects) {
+        let needs = depends_on.max(self.hard_state_write);
         if needs <= self.durable {
             out.messages.push(message);
         } else {

@@ -46,7 +46,7 @@ impl Raft {
         // Everything that earlier leaders committed is before this leader's first own entry.
         let index = self.commit.max(leader.first_own());
         if self.commit < index {
-            mark!(ReadBeforeFirst);
+            mark!(ReadBeforeFirstCommit);
         }
         leader.reads.waiting.push_back(WaitingRead { id, round: self.read_round, index });
         self.send_heartbeats(out);
@@ -74,7 +74,7 @@ impl Raft {
     }
 
     /// Leadership is lost, and with it every waiting read.
-    pub(super) fn lose_reads(&mut self, out: &mut Effects) {
+    pub(super) fn fail_pending_reads(&mut self, out: &mut Effects) {
         if let Role::Leader(leader) = &mut self.role {
             if !leader.reads.waiting.is_empty() {
                 mark!(ReadLost);

@@ -126,10 +126,10 @@ impl Raft {
 
     /// Time passes for a leader: it steps down if no majority responds; otherwise heartbeats may become due.
     pub(super) fn tick_leader(&mut self, out: &mut Effects) {
-        let says = self.says();
+        let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
         for (&to, peer) in &mut leader.peers {
-            if let Some(request) = peer.tick(&self.log, &self.config, says) {
+            if let Some(request) = peer.tick(&self.log, &self.config, header) {
                 out.messages.push(append_to(&mut self.last_request_id, to, request));
             }
         }
@@ -138,7 +138,7 @@ impl Raft {
             Some(peer.map_or(voter == self.config.id, |peer| !peer.is_silent(&self.config)))
         };
         if self.log.configuration().vote_result(answers) != VoteResult::Won {
-            mark!(LeaderUnheard);
+            mark!(LeaderLostQuorum);
             self.step_down(out);
             // This also shows followers that can still hear this node that it no longer leads.
             self.poll(out);
@@ -151,7 +151,7 @@ impl Raft {
                 out.messages.push(append_to(
                     &mut self.last_request_id,
                     to,
-                    peer.heartbeat_due(&self.log, &self.config, says),
+                    peer.heartbeat_due(&self.log, &self.config, header),
                 ));
             }
             // The heartbeat ended the pause of some peers.
@@ -164,15 +164,15 @@ impl Raft {
 
     /// Sends heartbeats ahead of their interval, for a new round of leadership confirmation.
     pub(super) fn send_heartbeats(&mut self, out: &mut Effects) {
-        let says = self.says();
+        let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
         for (&to, peer) in &mut leader.peers {
-            out.messages.push(append_to(&mut self.last_request_id, to, peer.heartbeat(says)));
+            out.messages.push(append_to(&mut self.last_request_id, to, peer.heartbeat(header)));
         }
     }
 
     /// A follower's response.
-    pub(super) fn append_answered(
+    pub(super) fn handle_append_response(
         &mut self,
         from: NodeId,
         response: AppendEntriesResponse,
@@ -190,9 +190,9 @@ impl Raft {
             mark!(EarlierTermAck);
             return;
         }
-        peer.heard(response.read_round, response.can_lead, response.disk_full);
+        peer.record_response(response.read_round, response.can_lead, response.disk_full);
         let id = response.request_id;
-        let news = match response.result {
+        let advanced = match response.result {
             // The peer claims entries that were never sent: ignore it.
             AppendResult::Matched { match_index } | AppendResult::Busy { match_index }
                 if match_index > last =>
@@ -211,9 +211,9 @@ impl Raft {
             }
         };
         self.send_entries_to(from, out);
-        if news {
+        if advanced {
             self.advance_commit(out);
-            self.tell_commit_to(from, out);
+            self.send_commit_to(from, out);
             if self.handing_over_to() == Some(from) {
                 self.advance_handover(out);
             }
@@ -222,7 +222,7 @@ impl Raft {
     }
 
     /// The response of a follower that received a database file.
-    pub(super) fn install_answered(
+    pub(super) fn handle_install_response(
         &mut self,
         from: NodeId,
         response: InstallSnapshotResponse,
@@ -239,18 +239,18 @@ impl Raft {
             mark!(EarlierTermAck);
             return;
         }
-        peer.heard_of_install();
+        peer.record_install_response();
         // In the leader's own term, a correct follower neither refuses nor has committed more than this log holds.
         if !response.installed || response.commit > last {
             peer.snapshot_failed();
             return;
         }
-        let news = peer.installed(response.commit, &self.log);
+        let advanced = peer.installed(response.commit, &self.log);
         self.send_entries_to(from, out);
-        if news {
+        if advanced {
             // The peer had already committed everything that it acknowledges here, so the commit index cannot rise. The
             // peer may not know the latest one yet.
-            self.tell_commit_to(from, out);
+            self.send_commit_to(from, out);
         }
     }
 
@@ -283,7 +283,7 @@ impl Raft {
         {
             peer.link_lost(&self.log);
             leader.end_handover_to(to);
-            self.hand_over_if_unable(out);
+            self.hand_over_if_ineligible(out);
         }
     }
 
@@ -308,19 +308,19 @@ impl Raft {
         }
         self.raise_commit(reached, out);
         for peer in leader_peers(&self.role) {
-            self.tell_commit_to(peer, out);
+            self.send_commit_to(peer, out);
         }
         self.advance_reads(out);
         // The committed entries may include a configuration that takes this node's vote away.
-        self.hand_over_if_unable(out);
+        self.hand_over_if_ineligible(out);
     }
 
     /// Tells a follower of a new commit index at once, so that it can apply, unless a message in flight will tell it.
-    fn tell_commit_to(&mut self, to: NodeId, out: &mut Effects) {
-        let says = self.says();
+    fn send_commit_to(&mut self, to: NodeId, out: &mut Effects) {
+        let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to) else { return };
-        if let Some(request) = peer.commit_news(says) {
+        if let Some(request) = peer.commit_notice(header) {
             out.messages.push(append_to(&mut self.last_request_id, to, request));
         }
     }
@@ -332,10 +332,10 @@ impl Raft {
     }
 
     fn send_entries_to(&mut self, to: NodeId, out: &mut Effects) {
-        let says = self.says();
+        let header = self.header();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&to) else { return };
-        while let Some(request) = peer.next_append(&self.log, &self.config, says) {
+        while let Some(request) = peer.next_append(&self.log, &self.config, header) {
             out.messages.push(append_to(&mut self.last_request_id, to, request));
         }
         if peer.needs_snapshot(&self.config) {
@@ -343,7 +343,7 @@ impl Raft {
         }
     }
 
-    fn says(&self) -> LeaderHeader {
+    fn header(&self) -> LeaderHeader {
         LeaderHeader { term: self.term(), commit: self.commit, read_round: self.read_round }
     }
 }

@@ -47,7 +47,7 @@ mod corpora {
     use lograft_fuzzing::play;
 
     #[test]
-    fn of_wire() {
+    fn wire_corpus() {
         let reaches = [
             "get",
             "set",

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use lograft_actor::metrics::Metrics;
-use lograft_actor::tenants::{Pool, Share, Tenant};
+use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::MAX_TOUCHED_KEYS;
 use lograft_node::RequestError;
 use lograft_node::limits::{KIB, Limits, MIB};
@@ -115,7 +115,7 @@ pub(crate) struct Account {
 
 #[derive(Debug)]
 struct Held {
-    request: Share,
+    request: PoolPermit,
     body_bytes: usize,
     /// For the next bytes of the response.
     response: ResponsePermit,
@@ -123,7 +123,7 @@ struct Held {
 
 /// Memory for response bytes, until it is dropped. Empty for a small response.
 #[derive(Debug, Default)]
-pub struct ResponsePermit(Option<(OwnedSemaphorePermit, Share)>);
+pub struct ResponsePermit(Option<(OwnedSemaphorePermit, PoolPermit)>);
 
 /// A kind of work. Each has its own queue per tenant, so that none of them can stall the others.
 #[derive(Clone, Copy, Debug)]
@@ -182,7 +182,7 @@ impl Admission {
     /// Exports [`Self::reserved_bytes`].
     pub fn register_metrics(self: &Arc<Self>, metrics: &Metrics) {
         let (admission, help) = (Arc::clone(self), "Memory reserved for client requests and responses.");
-        metrics.read("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
+        metrics.register_gauge("lograft_reserved_bytes", help, move || admission.reserved_bytes() as f64);
     }
 
     const fn pools(&self, account: Account) -> &Pools {
@@ -212,7 +212,7 @@ impl Connection {
         Ok(Reservation(Arc::new(ReservationState { connection: Arc::clone(self), account, held })))
     }
 
-    fn take(&self, account: Account, bytes: usize) -> Result<Share, Error> {
+    fn take(&self, account: Account, bytes: usize) -> Result<PoolPermit, Error> {
         let (admission, tenant) = (&self.admission, account.tenant);
         let pools = admission.pools(account);
         if account.is_anonymous {
@@ -246,13 +246,13 @@ impl Reservation {
     ///
     /// # Errors
     /// [`crate::Reason::Overloaded`].
-    pub fn reserve_queued(&self, bytes: usize) -> Result<Share, Error> {
+    pub fn reserve_queued(&self, bytes: usize) -> Result<PoolPermit, Error> {
         self.0.connection.take(self.0.account, bytes)
     }
 
     /// Reserves memory to execute one more of a stream's messages concurrently. `None` once the tenant holds half of its
     /// limit: the rest is for new streams, and this one continues with one message at a time.
-    pub(crate) fn reserve_in_flight(&self) -> Option<Share> {
+    pub(crate) fn reserve_in_flight(&self) -> Option<PoolPermit> {
         let pool = &self.0.connection.admission.streams.requests;
         pool.take_leaving(self.tenant(), REQUEST_OVERHEAD_BYTES, STREAM_POOL_BYTES / 2)
     }
@@ -350,7 +350,7 @@ impl Reservation {
     }
 
     /// Waits until the tenant may start this work.
-    pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<Share, Error> {
+    pub(crate) async fn reserve_work(&self, work: Work, deadline: Instant) -> Result<PoolPermit, Error> {
         let (lane, keys, what, limit) = match work {
             Work::Write(keys) => (0, keys, "the keys that a user's transactions may look at", WORK_POOL_KEYS),
             // Each read builds a page of up to 100 KiB before it has its response permit.
@@ -358,8 +358,8 @@ impl Reservation {
             // 512 of them take some tens of milliseconds, which is what they can delay another holder.
             Work::KeepAlive => (2, WORK_POOL_KEYS / 512, "the number of keep-alives of a user", 512),
         };
-        let share = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;
-        share.ok_or_else(|| Error::overloaded(what, limit))
+        let pooled = self.0.connection.admission.work.wait(self.tenant().lane(lane), keys, deadline).await;
+        pooled.ok_or_else(|| Error::overloaded(what, limit))
     }
 
     /// The pool that pays for a response, and how much; `None` if the request's overhead covers it.
@@ -386,14 +386,14 @@ impl Drop for ReservationState {
 
 impl ResponsePermit {
     fn bytes(&self) -> usize {
-        self.0.as_ref().map_or(0, |(_, share)| share.amount())
+        self.0.as_ref().map_or(0, |(_, pooled)| pooled.amount())
     }
 
     fn merge(&mut self, more: Self) {
         match (&mut self.0, more.0) {
-            (Some((own, share)), Some((more_own, more_share))) => {
+            (Some((own, pooled)), Some((more_own, more_pooled))) => {
                 own.merge(more_own);
-                share.merge(more_share);
+                pooled.merge(more_pooled);
             }
             (Some(_), None) => {}
             (empty @ None, more) => *empty = more,
@@ -401,9 +401,9 @@ impl ResponsePermit {
     }
 
     fn shrink_to(&mut self, bytes: usize) {
-        if let Some((own, share)) = &mut self.0 {
-            let excess = share.amount().saturating_sub(bytes);
-            drop((own.split(excess.min(own.num_permits())), share.split(excess)));
+        if let Some((own, pooled)) = &mut self.0 {
+            let excess = pooled.amount().saturating_sub(bytes);
+            drop((own.split(excess.min(own.num_permits())), pooled.split(excess)));
         }
     }
 }

@@ -75,7 +75,7 @@ impl Audit {
                         ResponseBody::Applied(outcome) => (Some(&outcome.effect), outcome.revision),
                         _ => (None, response.header.revision),
                     };
-                    let auth = response.guard.as_deref();
+                    let auth = response.auth_state.as_deref();
                     pending.event = describe(effect).map(|event| self.attribute(context, auth, event));
                     pending.revision = Some(revision);
                 }
@@ -89,7 +89,7 @@ impl Audit {
     /// Records a backup of the state in `response`.
     pub(crate) fn backup(&self, context: &RequestContext, response: &ClientResponse) -> Result<(), Error> {
         let Some(log) = &self.log else { return Ok(()) };
-        let event = self.attribute(context, response.guard.as_deref(), AuditEvent::backup());
+        let event = self.attribute(context, response.auth_state.as_deref(), AuditEvent::backup());
         announce(log, context, &event)?;
         log.record(context.reservation.remote().address, &event, Some(response.header.revision));
         Ok(())
@@ -97,7 +97,7 @@ impl Audit {
 
     /// Counts and records a denied request, and returns its error. `event`: what the request would have done.
     pub(crate) fn denied(&self, context: &RequestContext, error: Error, event: Option<AuditEvent>) -> Error {
-        self.denials.tell(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
+        self.denials.record(|others| tracing::warn!(others, reason = %error.reason, "request denied"));
         self.record_denial(context, event);
         error
     }

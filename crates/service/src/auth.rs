@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
 use lograft_kv::{
-    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Signer, Store,
-    Token, User,
+    Access, AccessChange, Command, Effect, MAX_ACCESS_BYTES, Outcome, Refusal, Resources, Store, Token, User,
+    UserRef,
 };
 use lograft_node::{ClientRequest, Consistency, Header, ResponseBody};
 use lograft_os::clock::date;
@@ -78,18 +78,20 @@ impl Service {
         Ok(self.write(context, Command::Access(change)).await?.header)
     }
 
-    /// Disables auth in the name of any operator, for `--disable-rights`. No front end may offer this. Returns whether it
+    /// Disables auth in the name of any operator, for `--disable-auth`. No front end may offer this. Returns whether it
     /// was enabled.
     ///
     /// # Errors
     /// Any error of a write. The caller tries again.
     pub async fn force_disable_auth(&self, context: &RequestContext) -> Result<bool, Error> {
         let (_, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        let Some((operator, _)) = store.guard().and_then(|access| access.operators().next()) else {
+        let Some((operator, _)) = store.enabled_access().and_then(|access| access.operators().next()) else {
             return Ok(false);
         };
-        let command =
-            Command::By(Signer::User(operator.clone()), Box::new(Command::Access(AccessChange::Disable)));
+        let command = Command::Authenticated(
+            UserRef::User(operator.clone()),
+            Box::new(Command::Access(AccessChange::Disable)),
+        );
         let describe = |effect: Option<&Effect>| {
             (!matches!(effect, Some(Effect::Refused(_)))).then(AuditEvent::auth_force_disabled)
         };
@@ -104,7 +106,7 @@ impl Service {
         &'a self,
         store: &'a Store,
     ) -> impl Iterator<Item = (&'a String, Resources, Resources)> {
-        let roles = store.access().roles.iter().filter(|(_, role)| !role.quota.is_nothing());
+        let roles = store.access().roles.iter().filter(|(_, role)| !role.quota.is_zero());
         roles.map(|(name, role)| {
             (
                 name,
@@ -116,19 +118,19 @@ impl Service {
 
     /// How many watches the users of a role have on this node.
     pub(crate) fn role_watches(&self, access: &Access, role: &str) -> u64 {
-        access.users_of(role).map(|user| self.handle().feed().watches_of(Tenant::user(user)) as u64).sum()
+        access.users_of(role).map(|user| self.handle().feed().tenant_watches(Tenant::user(user)) as u64).sum()
     }
 
     async fn view_as_operator(&self, context: &RequestContext) -> Result<(Header, Store), Error> {
         self.0.authorizer.authorize(context, Permission::Operate, Freshness::ConfirmDenial).await?;
         let (header, store) = self.0.node.view(context, Consistency::Linearizable).await?;
-        self.0.authorizer.authorize_in(context, store.guard(), Permission::Operate)?;
+        self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Operate)?;
         Ok((header, store))
     }
 
     fn validate_change(&self, change: &AccessChange) -> Result<(), Error> {
         let digest = |sha256: &str, min_digits| match sha256.len() >= min_digits
-            && token::begins_digest(sha256)
+            && token::is_digest_prefix(sha256)
         {
             true => Ok(()),
             false => Err(Error::invalid(

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::OptionFuture;
 use lograft_actor::tenants::Tenant;
-use lograft_kv::{Access, Command, KeyRange, Once, RequestMark, Right, Txn};
+use lograft_kv::{Access, Command, KeyRange, Privilege, RequestId, RequestMark, Txn};
 use lograft_node::{ClientRequest, ResponseBody};
 use tokio::time::sleep;
 
@@ -83,17 +83,17 @@ impl Permission<'_> {
         let user = context.principal.user(access)?;
         let missing = match self {
             Self::Authenticated => None,
-            Self::Read(range) => access.lacks(user, Right::Read(range.clone())),
-            Self::Txn(txn) => access.lacks_for_txn(user, txn),
+            Self::Read(range) => access.missing_privilege(user, Privilege::Read(range.clone())),
+            Self::Txn(txn) => access.missing_for_txn(user, txn),
             Self::Write(command) => {
-                access.lacks_for(user, command).or_else(|| access.lacks_any_write(user, command))
+                access.missing_for_command(user, command).or_else(|| access.missing_any_write(user, command))
             }
-            Self::GrantLeases => access.lacks(user, Right::Lease),
-            Self::Observe => access.lacks(user, Right::Observe),
-            Self::Backup => access.lacks(user, Right::Backup),
-            Self::Operate => access.lacks(user, Right::Operate),
+            Self::GrantLeases => access.missing_privilege(user, Privilege::Lease),
+            Self::Observe => access.missing_privilege(user, Privilege::Observe),
+            Self::Backup => access.missing_privilege(user, Privilege::Backup),
+            Self::Operate => access.missing_privilege(user, Privilege::Operate),
         };
-        missing.map_or(Ok(Some(user)), |right| Err(Denial::Forbidden(right)))
+        missing.map_or(Ok(Some(user)), |privilege| Err(Denial::Forbidden(privilege)))
     }
 }
 
@@ -122,7 +122,7 @@ impl Authorizer {
     ) -> Result<Option<&'a str>, Error> {
         permission.check(context, auth).map_err(|denial| {
             let event = match &denial {
-                Denial::Forbidden(Right::Read(range)) => Some(AuditEvent::read(range)),
+                Denial::Forbidden(Privilege::Read(range)) => Some(AuditEvent::read(range)),
                 _ => None,
             };
             self.audit.denied(context, denial.into(), event)
@@ -159,17 +159,17 @@ impl Authorizer {
         context: &RequestContext,
         command: Command,
     ) -> Result<Command, Error> {
-        let signer = |auth: Option<Arc<Access>>, command: &Command| {
+        let user_ref = |auth: Option<Arc<Access>>, command: &Command| {
             let user = Permission::Write(command).check(context, auth.as_ref())?;
-            Ok(user.map(|user| context.principal.signer(user)))
+            Ok(user.map(|user| context.principal.user_ref(user)))
         };
-        let local = self.node.has_caught_up().then(|| signer(self.node.auth(), &command));
+        let local = self.node.has_caught_up().then(|| user_ref(self.node.auth(), &command));
         let decision = match local {
-            Some(Ok(signer)) => Ok(signer),
-            Some(Err(_)) | None => signer(Box::pin(self.node.barrier(context)).await?, &command),
+            Some(Ok(user_ref)) => Ok(user_ref),
+            Some(Err(_)) | None => user_ref(Box::pin(self.node.barrier(context)).await?, &command),
         };
         match decision {
-            Ok(Some(signer)) => Ok(Command::By(signer, Box::new(command))),
+            Ok(Some(user_ref)) => Ok(Command::Authenticated(user_ref, Box::new(command))),
             Ok(None) => Ok(command),
             Err(denial) => Err(Box::pin(self.deny_write(context, denial, &command)).await),
         }
@@ -179,7 +179,7 @@ impl Authorizer {
     ///
     /// A node without a majority cannot be sure of that, and waits until it has one again.
     pub(crate) async fn revoked(&self, context: &RequestContext, permission: Permission<'_>) -> Error {
-        let mut changes = self.node.handle().feed().rights_changes();
+        let mut changes = self.node.handle().feed().auth_changes();
         loop {
             let pause = match self.authorize(context, permission, Freshness::ConfirmDenial).await {
                 Ok(()) => self.time_to_expiry(context),
@@ -218,7 +218,7 @@ impl Authorizer {
         let has_just_expired =
             matches!(&denial, Denial::Expired(_, token) if now_s() < token.expires_s + MAX_IN_FLIGHT_S);
         let error = Error::from(denial);
-        let error = match (command, user.and_then(|user| RequestMark::of(&user, command))) {
+        let error = match (command, user.and_then(|user| RequestMark::for_command(&user, command))) {
             (_, Some(mark)) => {
                 let response = self.node.request(context, ClientRequest::WasDone(mark)).await;
                 match response.map(|response| response.body) {
@@ -226,9 +226,9 @@ impl Authorizer {
                     _ => error.maybe_applied_before(),
                 }
             }
-            (Command::Once(Once { issued: Some(_), .. }, _), None) => error.maybe_applied_before(),
+            (Command::Idempotent(RequestId { issued: Some(_), .. }, _), None) => error.maybe_applied_before(),
             // Most of these are first attempts, so the message mentions no earlier one.
-            (Command::Once(..), None) => error.with_outcome(WriteOutcome::Unknown),
+            (Command::Idempotent(..), None) => error.with_outcome(WriteOutcome::Unknown),
             (_, None) => error.not_applied(),
         };
         self.audit.denied(context, error, AuditEvent::write(command, None))

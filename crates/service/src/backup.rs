@@ -20,12 +20,12 @@ use lograft_actor::snapshot_files::Pace;
 use lograft_actor::tasks::{blocking, spawn};
 use lograft_kv::Store;
 use lograft_node::{
-    ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, database_lines,
+    ClientRequest, ClientResponse, Header, RequestError, ResponseBody, SnapshotInfo, snapshot_lines,
 };
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_storage::HostOs;
-use lograft_storage::database::{
-    BackupStamp, DatabaseBytes, DatabaseError, DatabaseHeader, DatabaseStream, SnapshotId,
+use lograft_storage::snapshot::{
+    BackupStamp, SnapshotBytes, SnapshotError, SnapshotHeader, SnapshotId, SnapshotStream,
 };
 use lograft_types::{LogIndex, Reason, Revision};
 use tokio::sync::mpsc;
@@ -86,13 +86,13 @@ struct Contents {
 }
 
 enum Source {
-    File(SnapshotId, DatabaseBytes<HostOs>),
+    File(SnapshotId, SnapshotBytes<HostOs>),
     /// The store, encoded as the file that it would make.
-    Memory(DatabaseStream),
+    Memory(SnapshotStream),
 }
 
 impl Source {
-    fn next_chunk(&mut self) -> Result<Vec<u8>, DatabaseError> {
+    fn next_chunk(&mut self) -> Result<Vec<u8>, SnapshotError> {
         match self {
             Self::File(_, file) => file.next(CHUNK_BYTES),
             Self::Memory(stream) => {
@@ -114,7 +114,7 @@ impl Service {
         self.0.authorizer.authorize(context, Permission::Backup, Freshness::ConfirmDenial).await?;
         let (response, value) =
             within_client_deadline(context, async { Ok(self.write_snapshot(context).await?) }).await?;
-        self.0.authorizer.authorize_in(context, response.guard.as_ref(), Permission::Backup)?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
         Ok(Reply { header: response.header, value })
     }
 
@@ -135,9 +135,9 @@ impl Service {
         };
         let (response, contents) = within_client_deadline(context, self.open_snapshot(context)).await?;
         // The file is not newer than the response.
-        self.0.authorizer.authorize_in(context, response.guard.as_ref(), Permission::Backup)?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), Permission::Backup)?;
         self.0.audit.backup(context, &response)?;
-        let taken_at = humantime::format_rfc3339_seconds(today()).to_string();
+        let taken_at = humantime::format_rfc3339_seconds(system_time()).to_string();
         let stamp = BackupStamp { taken_at, version: self.version().to_owned() };
         let stamp = if options.stamped { stamp.encode() } else { Vec::new() };
         let (index, size_bytes) = (contents.index, contents.size_bytes + stamp.len() as u64);
@@ -191,8 +191,8 @@ impl Service {
                 Err(error) => {
                     debug!(%error, "cannot open the snapshot for a backup; trying the next one");
                     // This has no effect if a newer file has replaced it.
-                    if error.is_lasting() {
-                        self.handle().file_damaged(info.id, &error).await?;
+                    if error.is_permanent() {
+                        self.handle().report_corruption(info.id, &error).await?;
                     }
                 }
             }
@@ -220,7 +220,7 @@ impl Service {
                 source,
             })
         });
-        Ok((response, contents.await.map_err(|error: DatabaseError| failed(&error))?))
+        Ok((response, contents.await.map_err(|error: SnapshotError| failed(&error))?))
     }
 
     /// Sends the contents and then the stamp, until the client has taken everything, disconnects or stalls.
@@ -247,10 +247,10 @@ impl Service {
                     warn!(%error, "backup aborted: its snapshot cannot be read");
                     offset = size_bytes;
                     if let Source::File(id, _) = source
-                        && error.is_lasting()
+                        && error.is_permanent()
                     {
                         // If the node is stopping, its next start finds the corruption.
-                        let _ = self.handle().file_damaged(id, &error).await;
+                        let _ = self.handle().report_corruption(id, &error).await;
                     }
                     Err(failed(&error))
                 }
@@ -282,8 +282,8 @@ fn receive_chunks(
     chunks.boxed()
 }
 
-fn encode(header: &DatabaseHeader, store: &Store) -> DatabaseStream {
-    DatabaseStream::new(header.clone(), database_lines(store.lines()))
+fn encode(header: &SnapshotHeader, store: &Store) -> SnapshotStream {
+    SnapshotStream::new(header.clone(), snapshot_lines(store.lines()))
 }
 
 async fn within_client_deadline<T>(
@@ -300,7 +300,7 @@ async fn within_client_deadline<T>(
     })
 }
 
-fn failed(error: &DatabaseError) -> Error {
+fn failed(error: &SnapshotError) -> Error {
     Error::new(Reason::SnapshotFailed, format!("the backup failed: {error}: ask again, or another node"))
 }
 

@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use lograft_actor::metrics::Stage;
-use lograft_actor::shared_answer::SharedAnswer;
+use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::tasks::blocking;
 use lograft_node::{ClientRequest, Header, MemberStatus, RequestError, ResponseBody, Status, WriteBlocker};
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_os::file_system::{self, Usage};
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId, Reason};
 use tokio::time::{Instant, timeout_at};
@@ -78,7 +78,7 @@ pub struct Members {
 }
 
 /// Why the leader rejected writes when a health check last asked it.
-pub(crate) type LeaderBlockers = SharedAnswer<Vec<String>>;
+pub(crate) type LeaderBlockers = SingleFlight<Vec<String>>;
 
 impl Service {
     /// The node's status. It needs no majority.
@@ -106,7 +106,7 @@ impl Service {
         let latencies =
             Stage::ALL.into_iter().map(|stage| (stage, self.handle().metrics().p99(stage))).collect();
         let (version, ports) = (self.version(), self.0.environment.ports());
-        Ok(NodeStatus { node, version, ports, warnings, latencies, clock: today(), disk_usage })
+        Ok(NodeStatus { node, version, ports, warnings, latencies, clock: system_time(), disk_usage })
     }
 
     /// Checks that the node serves linearizable reads and is not about to commit the first configuration. It needs no authentication.
@@ -171,7 +171,7 @@ impl Service {
                     );
                     return Err(Error::new(Reason::NoLeader, message));
                 }
-                response => response?.guard,
+                response => response?.auth_state,
             },
         };
         self.0.authorizer.authorize_in(context, auth.as_ref(), Permission::Observe)?;

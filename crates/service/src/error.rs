@@ -215,7 +215,7 @@ impl From<&Refusal> for Error {
                 Reason::KeyNotFound,
                 format!("key {} not found: keep_value and keep_lease need an existing key", quote(key)),
             ),
-            Refusal::Nobody => crate::principal::Denial::NoCredentials.into(),
+            Refusal::Unauthenticated => crate::principal::Denial::NoCredentials.into(),
             Refusal::Forbidden => Self::new(Reason::PermissionDenied, "the user lacks a permission"),
             Refusal::NoRole(name) => {
                 Self::new(Reason::RoleNotFound, format!("there is no role {}", quote(name)))
@@ -231,8 +231,8 @@ impl From<&Refusal> for Error {
                 Reason::WouldLockOut,
                 "with auth enabled, at least one user must have an operator role",
             ),
-            Refusal::OverQuota { role, what, most } => {
-                Self::over_quota(Reason::QuotaExceeded, role, what, *most)
+            Refusal::OverQuota { role, resource, limit } => {
+                Self::over_quota(Reason::QuotaExceeded, role, resource, *limit)
             }
             Refusal::AccessFull => Self::new(
                 Reason::AuthStateFull,
@@ -243,10 +243,10 @@ impl From<&Refusal> for Error {
                 "another request had this request_id: use a new one for each request, and the same one only to send the \
                  same request again",
             ),
-            Refusal::TooOld { forgotten } => {
+            Refusal::TooOld { expired_through } => {
                 let message = format!(
                     "outcome unknown: the request is too old to know whether it was applied, or its response was too long \
-                     to be remembered: the cluster has forgotten the requests up to revision {forgotten}"
+                     to be remembered: the cluster has forgotten the requests up to revision {expired_through}"
                 );
                 return Self::new(Reason::RequestIdExpired, message).with_outcome(WriteOutcome::Unknown);
             }

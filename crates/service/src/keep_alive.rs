@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, FuturesOrdered, Stream, StreamExt};
 use lograft_actor::tasks::spawn;
-use lograft_actor::tenants::Share;
+use lograft_actor::tenants::PoolPermit;
 use lograft_node::{Consistency, Header};
 use lograft_types::{LeaseId, Reason};
 use tokio::sync::oneshot;
@@ -90,7 +90,8 @@ impl Service {
         let is_current = node.confirm().await.is_ok();
         let consistency = if is_current { Consistency::Serializable } else { Consistency::Linearizable };
         let (header, store) = node.view(context, consistency).await?;
-        let user = self.0.authorizer.authorize_in(context, store.guard(), Permission::Authenticated)?;
+        let user =
+            self.0.authorizer.authorize_in(context, store.enabled_access(), Permission::Authenticated)?;
         let Some(user) = user.map(str::to_owned) else { return Ok(None) };
         if store.lease_for(Some(&user), lease).is_none() {
             self.0.audit.foreign_lease(context, &store, lease, None);
@@ -130,7 +131,7 @@ impl KeepAliveStream {
         }
     }
 
-    fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<Share>) {
+    fn start(&mut self, lease: Result<LeaseId, Error>, memory: Option<PoolPermit>) {
         let (service, context) = (self.service.clone(), self.context.next_step());
         let (mut sender, result) = oneshot::channel();
         // The stream is polled only while its client reads, but a keep-alive must release its permits in any case.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use lograft_kv::{
-    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Once, Op,
-    OpEffect, Operand, Ordering, Page, Selection, Txn, TxnEffect, VersionedValue,
+    Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyValue, MAX_RETURNED_BYTES, Op,
+    OpEffect, Operand, Ordering, Page, RequestId, Selection, Txn, TxnEffect, VersionedValue,
 };
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::{LeaseId, Reason, Revision};
@@ -24,7 +24,7 @@ pub struct WriteOptions {
     /// Apply it only if this lease is alive.
     pub if_lease: Option<LeaseId>,
     /// Apply it at most once, however often it is sent.
-    pub request_id: Option<Once>,
+    pub request_id: Option<RequestId>,
     /// Return the previous value, which needs the permission to read it.
     pub prev_kv: bool,
 }
@@ -41,7 +41,7 @@ pub struct DeleteRange {
     /// See [`WriteOptions::if_lease`].
     pub if_lease: Option<LeaseId>,
     /// See [`WriteOptions::request_id`].
-    pub request_id: Option<Once>,
+    pub request_id: Option<RequestId>,
 }
 
 /// The result of a deletion.
@@ -71,7 +71,7 @@ impl Service {
         self.0.node.catch_up_for(consistency).await;
         let response =
             self.0.node.request(context, ClientRequest::Get { key: key.clone(), consistency }).await?;
-        if let auth @ Some(_) = response.guard.as_ref() {
+        if let auth @ Some(_) = response.auth_state.as_ref() {
             self.0.authorizer.authorize_in(context, auth, Permission::Read(&KeyRange::only(&key)))?;
         }
         context.reserve_response(response.body.size_bytes()).await?;
@@ -104,7 +104,7 @@ impl Service {
             false => ClientRequest::List { selection: Box::new(selection.clone()), consistency },
         };
         let response = self.0.node.request(context, request).await?;
-        self.0.authorizer.authorize_in(context, response.guard.as_ref(), permission)?;
+        self.0.authorizer.authorize_in(context, response.auth_state.as_ref(), permission)?;
         let page = match response.body {
             ResponseBody::Listed(page) => page,
             ResponseBody::Viewed(store) => {
@@ -208,7 +208,7 @@ impl Service {
         &self,
         context: &RequestContext,
         mut txn: Txn,
-        request_id: Option<Once>,
+        request_id: Option<RequestId>,
         consistency: Consistency,
     ) -> Result<Reply<TxnEffect>, Error> {
         validate::txn(&mut txn, self.limits())?;
@@ -221,8 +221,11 @@ impl Service {
         self.deny_unauthenticated(context)?;
         let _work = context.reservation.reserve_work(Work::Read, context.deadline).await?;
         let (header, store) = self.0.node.view(context, consistency).await?;
-        let user =
-            self.0.authorizer.authorize_in(context, store.guard(), Permission::Txn(&txn))?.map(str::to_owned);
+        let user = self
+            .0
+            .authorizer
+            .authorize_in(context, store.enabled_access(), Permission::Txn(&txn))?
+            .map(str::to_owned);
         if let Some(lease) = txn.if_lease {
             self.0.audit.foreign_lease(context, &store, lease, None);
         }
@@ -304,10 +307,10 @@ pub(crate) fn effect_bytes(effect: &Effect) -> usize {
     txn.size_bytes() + PAIR_OVERHEAD_BYTES * pairs(txn)
 }
 
-fn with_request_id(command: Command, request_id: Option<Once>) -> Result<Command, Error> {
-    let Some(once) = request_id else { return Ok(command) };
-    validate::request_id(&once)?;
-    Ok(Command::Once(once, Box::new(command)))
+fn with_request_id(command: Command, request_id: Option<RequestId>) -> Result<Command, Error> {
+    let Some(request_id) = request_id else { return Ok(command) };
+    validate::request_id(&request_id)?;
+    Ok(Command::Idempotent(request_id, Box::new(command)))
 }
 
 fn txn_effect(effect: Effect) -> Result<TxnEffect, Error> {

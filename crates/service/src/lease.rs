@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use lograft_actor::tenants::{Pool, Share, is_fair};
+use lograft_actor::tenants::{Pool, PoolPermit, is_fair};
 use lograft_kv::{Command, Effect, KeyValue, Label, Lease, Store, VersionedValue, owner_id};
 use lograft_node::{ClientRequest, Consistency, LeaseTime, ResponseBody};
 use lograft_types::{LeaseId, MAX_LEASE_NAME_BYTES};
@@ -93,11 +93,13 @@ impl Service {
         if may_not_grant(local.as_ref()) {
             let (_, store) =
                 self.0.node.view(context, Consistency::Linearizable).await.map_err(Error::not_applied)?;
-            if context.principal.known_user(store.guard()).is_some() && !is_visible(context, &store, lease) {
+            if context.principal.known_user(store.enabled_access()).is_some()
+                && !is_visible(context, &store, lease)
+            {
                 self.0.audit.foreign_lease(context, &store, lease, None);
                 return Err(Error::lease_expired(lease).not_applied());
             }
-            if may_not_grant(store.guard()) && store.count_attached(lease) > 0 {
+            if may_not_grant(store.enabled_access()) && store.count_attached(lease) > 0 {
                 return Err(self.0.audit.denied(context, Denial::LeaseKeys.into(), None).not_applied());
             }
         }
@@ -125,7 +127,7 @@ impl Service {
         let user = self
             .0
             .authorizer
-            .authorize_in(context, store.guard(), Permission::Authenticated)?
+            .authorize_in(context, store.enabled_access(), Permission::Authenticated)?
             .map(str::to_owned);
         self.0.audit.foreign_lease(context, &store, lease, None);
         let time =
@@ -139,7 +141,7 @@ impl Service {
             let page_bytes = page.map(|key| KEY_BYTES + key.len()).sum::<usize>();
             context.reserve_response(page_bytes.min(max_bytes)).await?;
             let list = move || {
-                let is_allowed = user.is_none_or(|user| store.knows_keys_of(&user, lease));
+                let is_allowed = user.is_none_or(|user| store.can_list_lease_keys(&user, lease));
                 is_allowed.then(|| attached_keys(&store, lease, &after, max_bytes))
             };
             let denied = || self.0.audit.denied(context, Denial::LeaseKeys.into(), None);
@@ -168,7 +170,7 @@ impl Service {
         let user = self
             .0
             .authorizer
-            .authorize_in(context, store.guard(), Permission::Authenticated)?
+            .authorize_in(context, store.enabled_access(), Permission::Authenticated)?
             .map(str::to_owned);
         // The leases of other users are skipped one by one.
         let cost_bytes = KEY_BYTES * store.lease_count();
@@ -198,7 +200,10 @@ impl Service {
         let response = self.0.node.request(context, view).await.map(|response| response.body);
         let Ok(ResponseBody::Viewed(store)) = response else { return Ok(()) };
         let (limit, all) = (self.limits().max_leases, store.lease_count());
-        let own = context.principal.known_user(store.guard()).map_or(all, |user| store.lease_count_of(user));
+        let own = context
+            .principal
+            .known_user(store.enabled_access())
+            .map_or(all, |user| store.lease_count_of(user));
         // A repeated grant must learn that its lease exists.
         if store.lease(lease).is_some() || is_fair(Pool::size(limit), all + 1, own + 1) {
             return Ok(());
@@ -210,7 +215,7 @@ impl Service {
 /// Whether the lease exists for the context's principal.
 pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId) -> bool {
     Permission::Authenticated
-        .check(context, store.guard())
+        .check(context, store.enabled_access())
         .is_ok_and(|user| store.lease_for(user, lease).is_some())
 }
 
@@ -218,7 +223,7 @@ pub(crate) fn is_visible(context: &RequestContext, store: &Store, lease: LeaseId
 pub(crate) async fn reserve_scan(
     context: &RequestContext,
     cost_bytes: usize,
-) -> Result<Option<Share>, Error> {
+) -> Result<Option<PoolPermit>, Error> {
     if !is_large(cost_bytes) {
         return Ok(None);
     }
@@ -245,7 +250,9 @@ fn attached_keys(store: &Store, lease: LeaseId, after: &[u8], max_bytes: usize) 
             return Listed { items, more: true };
         }
         let stored = store.get(key).expect("an attached key exists");
-        items.push(VersionedValue { value: Bytes::new(), ..stored.clone() }.of(&Bytes::copy_from_slice(key)));
+        items.push(
+            VersionedValue { value: Bytes::new(), ..stored.clone() }.with_key(&Bytes::copy_from_slice(key)),
+        );
     }
     Listed { items, more: false }
 }

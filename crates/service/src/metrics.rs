@@ -26,12 +26,12 @@ impl QuotaGauges {
     pub(crate) fn new(metrics: &Metrics) -> Self {
         let labels = ["role", "resource"];
         Self {
-            used: metrics.table(
+            used: metrics.gauge_vec(
                 "lograft_role_used",
                 "What a role uses of a resource that it has a quota for.",
                 &labels,
             ),
-            quota: metrics.table("lograft_role_quota", "The quotas of the roles.", &labels),
+            quota: metrics.gauge_vec("lograft_role_quota", "The quotas of the roles.", &labels),
         }
     }
 }
@@ -46,7 +46,7 @@ impl Service {
         context.reserve_response(TEXT_BYTES).await?;
         let status = self.handle().status().await?;
         let has_quotas =
-            self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_nothing()));
+            self.0.node.auth().is_some_and(|auth| auth.roles.values().any(|role| !role.quota.is_zero()));
         let view =
             if has_quotas { self.0.node.view(context, Consistency::Serializable).await.ok() } else { None };
         let gauges = &self.0.quota_gauges;
@@ -69,21 +69,34 @@ impl Service {
         let gauge = |name: &str, help: &str, read: Box<dyn Fn(&Parts) -> u64 + Send + Sync>| {
             // Weak, because the service owns the metrics.
             let parts = Arc::downgrade(&self.0);
-            metrics.read(name, help, move || parts.upgrade().map_or(0, |parts| read(&parts)) as f64);
+            metrics
+                .register_gauge(name, help, move || parts.upgrade().map_or(0, |parts| read(&parts)) as f64);
+        };
+        let counter = |name: &str, help: &str, read: fn(&Parts) -> u64| {
+            let parts = Arc::downgrade(&self.0);
+            metrics
+                .register_counter(name, help, move || parts.upgrade().map_or(0, |parts| read(&parts)) as f64);
         };
         let watches = Box::new(|parts: &Parts| parts.node.handle().feed().watches() as u64);
         gauge("lograft_watches", "Open watches.", watches);
-        let denials = Box::new(|parts: &Parts| parts.audit.denials());
-        gauge("lograft_denials", "Requests denied by authentication or authorization.", denials);
-        let failures = Box::new(|parts: &Parts| parts.audit.failures());
-        gauge("lograft_audit_failures", "Lines that could not be written to the audit log.", failures);
-        metrics
-            .read("process_resident_memory_bytes", "Resident memory.", || process::resident_bytes() as f64);
-        metrics.read("process_open_fds", "Open file descriptors.", || process::open_descriptors() as f64);
-        metrics.read("process_max_fds", "The limit of open file descriptors.", || {
+        let denials = |parts: &Parts| parts.audit.denials();
+        counter("lograft_denials_total", "Requests denied by authentication or authorization.", denials);
+        let failures = |parts: &Parts| parts.audit.failures();
+        counter(
+            "lograft_audit_failures_total",
+            "Lines that could not be written to the audit log.",
+            failures,
+        );
+        metrics.register_gauge("process_resident_memory_bytes", "Resident memory.", || {
+            process::resident_bytes() as f64
+        });
+        metrics.register_gauge("process_open_fds", "Open file descriptors.", || {
+            process::open_descriptors() as f64
+        });
+        metrics.register_gauge("process_max_fds", "The limit of open file descriptors.", || {
             process::descriptor_limit() as f64
         });
-        let info = metrics.table("lograft_info", "The version of the program.", &["version"]);
+        let info = metrics.gauge_vec("lograft_info", "The version of the program.", &["version"]);
         info.with_label_values(&[self.version()]).set(1.0);
         for (index, audience) in ["clients", "peers"].into_iter().enumerate() {
             let port_gauge = |name: &str, help, read: fn(&PortStatus) -> u64| {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use lograft_actor::shared_answer::SharedAnswer;
+use lograft_actor::single_flight::SingleFlight;
 use lograft_actor::{NodeHandle, RequestOptions};
 use lograft_kv::{Access, Store};
 use lograft_node::{ClientRequest, ClientResponse, Consistency, Header, RequestError, ResponseBody};
@@ -24,7 +24,7 @@ const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub(crate) struct Node {
     handle: NodeHandle,
-    confirmation: SharedAnswer<bool>,
+    confirmation: SingleFlight<bool>,
     /// Since its start, the node has once applied everything that was committed, so it knows whether auth is enabled.
     has_caught_up: AtomicBool,
     catch_up_deadline: OnceLock<Instant>,
@@ -34,7 +34,7 @@ impl Node {
     pub(crate) fn new(handle: NodeHandle) -> Self {
         Self {
             handle,
-            confirmation: SharedAnswer::default(),
+            confirmation: SingleFlight::default(),
             has_caught_up: AtomicBool::new(false),
             catch_up_deadline: OnceLock::new(),
         }
@@ -46,7 +46,7 @@ impl Node {
 
     /// The auth state that this node has applied; `None` if auth is disabled there. It may be stale.
     pub(crate) fn auth(&self) -> Option<Arc<Access>> {
-        self.handle.feed().guard()
+        self.handle.feed().auth_state()
     }
 
     pub(crate) fn has_caught_up(&self) -> bool {
@@ -77,7 +77,7 @@ impl Node {
             error => error,
         })?;
         self.has_caught_up.store(true, Ordering::Relaxed);
-        Ok(response.guard)
+        Ok(response.auth_state)
     }
 
     /// Like [`Self::barrier`], but with a short timeout, and shared among concurrent callers so that it costs none of them.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use lograft_actor::tasks::{boxed, done};
-use lograft_actor::tenants::{Pool, Share, Tenant};
+use lograft_actor::tenants::{Pool, PoolPermit, Tenant};
 use lograft_kv::{KeyRange, Store, Usage};
 use lograft_os::host::is_simulated;
 use rustix::process::nice;
@@ -82,13 +82,13 @@ pub(crate) fn scan_cost_bytes(store: &Store, range: &KeyRange) -> usize {
 }
 
 /// The permit to run one job, for a caller that must not hold the job's input while it waits.
-pub(crate) struct Slot(Share);
+pub(crate) struct Slot(PoolPermit);
 
 impl Slot {
     pub(crate) async fn acquire(tenant: Tenant) -> Self {
         loop {
-            if let Some(share) = SLOTS.wait(tenant, 1, Instant::now() + Duration::from_secs(3600)).await {
-                return Self(share);
+            if let Some(permit) = SLOTS.wait(tenant, 1, Instant::now() + Duration::from_secs(3600)).await {
+                return Self(permit);
             }
         }
     }
@@ -96,7 +96,7 @@ impl Slot {
     pub(crate) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let (work, result) = boxed(work);
         let job = async move {
-            let _share = self.0;
+            let _permit = self.0;
             work();
         };
         done(THREADS.spawn(job.boxed())).await;

@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use lograft_actor::tenants::Tenant;
-use lograft_kv::{Access, KeyRange, Right, Signer, Token};
-use lograft_os::clock::{date, today};
+use lograft_kv::{Access, KeyRange, Privilege, Token, UserRef};
+use lograft_os::clock::{date, system_time};
 use lograft_types::{Reason, token};
 
 use crate::Error;
@@ -49,7 +49,7 @@ pub(crate) enum Denial {
     Invalid(&'static str),
     /// This user's token has expired.
     Expired(String, Token),
-    Forbidden(Right),
+    Forbidden(Privilege),
     /// The user lacks a permission for some key of a lease, and may not learn which.
     LeaseKeys,
 }
@@ -99,22 +99,25 @@ impl Principal {
 
     /// The user, or else the client's address.
     pub(crate) fn tenant(&self, auth: Option<&Arc<Access>>, remote: &Remote) -> Tenant {
-        self.known_user(auth).map(Tenant::user).or_else(|| remote.address.map(Tenant::at)).unwrap_or_default()
+        self.known_user(auth)
+            .map(Tenant::user)
+            .or_else(|| remote.address.map(Tenant::from_address))
+            .unwrap_or_default()
     }
 
     /// Marks a write, so that the state machine can check the credential again when it applies it.
-    pub(crate) fn signer(&self, user: &str) -> Signer {
+    pub(crate) fn user_ref(&self, user: &str) -> UserRef {
         let user = user.to_owned();
         match self {
-            Self::Token(digest) => Signer::Token { user, token: digest[..token::ID_CHARS].to_owned() },
-            Self::Anonymous | Self::Certificate(_) | Self::Invalid(_) => Signer::User(user),
+            Self::Token(digest) => UserRef::Token { user, token: digest[..token::ID_CHARS].to_owned() },
+            Self::Anonymous | Self::Certificate(_) | Self::Invalid(_) => UserRef::User(user),
         }
     }
 }
 
 /// Seconds since 1970.
 pub(crate) fn now_s() -> u64 {
-    today().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    system_time().duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
 impl From<Denial> for Error {
@@ -130,14 +133,14 @@ impl From<Denial> for Error {
                 Reason::TokenExpired,
                 format!("the token expired at {}: ask an operator for a new one", date(token.expires_s)),
             ),
-            Denial::Forbidden(right) => {
-                let action = match right {
-                    Right::Read(range) => format!("read {}", describe(&range)),
-                    Right::Write(range) => format!("write {}", describe(&range)),
-                    Right::Lease => "grant leases".to_owned(),
-                    Right::Backup => "take backups".to_owned(),
-                    Right::Observe => "see the state of the cluster".to_owned(),
-                    Right::Operate => "change the cluster and its rights".to_owned(),
+            Denial::Forbidden(privilege) => {
+                let action = match privilege {
+                    Privilege::Read(range) => format!("read {}", describe(&range)),
+                    Privilege::Write(range) => format!("write {}", describe(&range)),
+                    Privilege::Lease => "grant leases".to_owned(),
+                    Privilege::Backup => "take backups".to_owned(),
+                    Privilege::Observe => "see the state of the cluster".to_owned(),
+                    Privilege::Operate => "change the cluster and its rights".to_owned(),
                 };
                 Self::new(Reason::PermissionDenied, format!("the user has no right to {action}"))
             }

@@ -5,9 +5,9 @@ use std::path::Path;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use lograft_actor::RequestOptions;
-use lograft_actor::tenants::{Share, Tenant};
+use lograft_actor::tenants::{PoolPermit, Tenant};
 use lograft_actor::testing::{CLUSTER, Script, node};
-use lograft_kv::{AccessChange, Attachment, Command, KeyRight, Role};
+use lograft_kv::{AccessChange, Attachment, Command, KeyPermission, Role};
 use lograft_node::{ClientRequest, MemberStatus, RequestError};
 use lograft_types::LeaseId;
 use tokio::task::yield_now;
@@ -59,7 +59,7 @@ impl Fixture {
     /// Enables auth. The users root and ann may write all keys.
     async fn with_auth() -> Self {
         let fixture = Self::new(LONG_MS).await;
-        let keys = vec![KeyRight { prefix: "".into(), read: true, write: true }];
+        let keys = vec![KeyPermission { prefix: "".into(), read: true, write: true }];
         let mut changes = Vec::new();
         for (name, operator) in [("root", true), ("ann", false)] {
             let role = Role { keys: keys.clone(), operator, ..Role::default() };
@@ -124,7 +124,7 @@ impl Fixture {
 const LONG_MS: u64 = 60_000;
 
 /// Takes all permits that the context's tenant can get for this work.
-async fn exhaust(context: &RequestContext, work: Work) -> Vec<Share> {
+async fn exhaust(context: &RequestContext, work: Work) -> Vec<PoolPermit> {
     let mut permits = Vec::new();
     while let Ok(permit) = context.reservation.reserve_work(work, Instant::now()).await {
         permits.push(permit);

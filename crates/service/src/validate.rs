@@ -3,7 +3,7 @@
 //! Every operation validates its own arguments. A front end calls these only to name a field of its own protocol in the
 //! error, or to check a size before the data has arrived.
 
-use lograft_kv::{CompareTarget, KeyRange, Once, Op, Operand, Selection, Txn};
+use lograft_kv::{CompareTarget, KeyRange, Op, Operand, RequestId, Selection, Txn};
 use lograft_node::limits::{LARGEST_VALUE_BYTES, Limits};
 use lograft_types::{LeaseId, MemberChange, Reason, check_name, check_peer_urls};
 
@@ -68,10 +68,10 @@ pub(crate) fn lease(lease: LeaseId) -> Result<(), Error> {
     if lease.get() == 0 { Err(Error::invalid("no lease has the id 0")) } else { Ok(()) }
 }
 
-pub(crate) fn request_id(once: &Once) -> Result<(), Error> {
-    match once.id.len() {
+pub(crate) fn request_id(request_id: &RequestId) -> Result<(), Error> {
+    match request_id.id.len() {
         0 => Err(Error::invalid("an issued_revision needs a request_id")),
-        _ if once.id.contains('\0') => {
+        _ if request_id.id.contains('\0') => {
             Err(Error::invalid("request_id contains the byte 0: use printable text"))
         }
         1..=MAX_REQUEST_ID_BYTES => Ok(()),

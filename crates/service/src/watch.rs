@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use lograft_actor::change_feed::{ChangeFeed, MAX_WATCHES, NoFeed, Subscription};
+use lograft_actor::change_feed::{ChangeFeed, FeedError, MAX_WATCHES, Subscription};
 use lograft_kv::{Change, ChangeBatch, KeyRange, Position, Store, Watcher, WindowRead};
 use lograft_node::limits::KIB;
 use lograft_node::{Consistency, Header};
@@ -48,7 +48,7 @@ pub struct WatchOptions {
     /// Keys that were set.
     pub sets: bool,
     /// Keys that were deleted.
-    pub deletions: bool,
+    pub deletes: bool,
     /// The previous value with each change.
     pub prev_kv: bool,
     /// An empty batch whenever nothing has changed for [`crate::Timing::watch_progress`].
@@ -73,7 +73,7 @@ pub struct WatchBatch {
 
 impl WatchOptions {
     fn includes(self, change: &Change) -> bool {
-        if change.stored.is_some() { self.sets } else { self.deletions }
+        if change.stored.is_some() { self.sets } else { self.deletes }
     }
 
     fn size_bytes(self, batch: &ChangeBatch) -> usize {
@@ -127,7 +127,7 @@ impl Service {
         if !options.coalesce && position.is_whole() && position.complete < feed.start() {
             return Err(compacted(position.complete));
         }
-        let tenant = context.principal.tenant(feed.guard().as_ref(), context.reservation.remote());
+        let tenant = context.principal.tenant(feed.auth_state().as_ref(), context.reservation.remote());
         let subscription = feed.subscribe(Watcher::new(range.clone(), position), tenant)?;
         self.check_watch_quota(context)?;
         let (is_ahead, is_resumed) = (position.newest > present, matches!(start, WatchStart::Resume(_)));
@@ -254,7 +254,7 @@ impl Watch {
             };
             batch.changes.retain(|change| self.options.includes(change));
             // The end of a diff must be reported even without a change.
-            if batch.changes.is_empty() && !batch.is_difference {
+            if batch.changes.is_empty() && !batch.is_diff {
                 continue;
             }
             let (bytes, reservation) = (self.options.size_bytes(&batch), &self.context.reservation);
@@ -265,7 +265,7 @@ impl Watch {
             if let Some(permit) = reservation.try_reserve_response(bytes) {
                 return Ok((batch, permit));
             }
-            if batch.is_difference {
+            if batch.is_diff {
                 return Ok((batch, self.context.await_response_permit(bytes).await));
             }
             // Thousands of watches may wait, so none of them keeps changes of the window alive: it reads them again.
@@ -309,7 +309,7 @@ impl Watch {
                     drop(view);
                     slot = Some(Slot::acquire(self.subscription.tenant()).await);
                 }
-                Err(error) if error.reason == Reason::ShuttingDown => return Err(NoFeed::Closed.into()),
+                Err(error) if error.reason == Reason::ShuttingDown => return Err(FeedError::Closed.into()),
                 // The node is overloaded, or is loading a snapshot.
                 Err(_) => {
                     slot = None;
@@ -374,7 +374,7 @@ impl Watch {
 
 /// The cost of a diff, which visits the keys of the range and its tombstones.
 fn diff_cost_bytes(store: &Store, range: &KeyRange) -> usize {
-    let tombstones = usize::try_from(store.deletions_in(range)).unwrap_or(usize::MAX);
+    let tombstones = usize::try_from(store.tombstones_in(range)).unwrap_or(usize::MAX);
     scan_cost_bytes(store, range).saturating_add(tombstones.saturating_mul(KEY_BYTES))
 }
 
@@ -387,21 +387,21 @@ fn lagging() -> Error {
 fn compacted(after: Revision) -> Error {
     let message = format!(
         "the changes after revision {after} are gone: read what is there and watch from the revision after that, or leave \
-         out no_net to be told the difference"
+         out no_coalesce to be told the difference"
     );
     Error::new(Reason::Compacted, message)
 }
 
-impl From<NoFeed> for Error {
-    fn from(error: NoFeed) -> Self {
+impl From<FeedError> for Error {
+    fn from(error: FeedError) -> Self {
         match error {
-            NoFeed::Full => Self::new(
+            FeedError::Full => Self::new(
                 Reason::TooManyWatches,
                 format!(
                     "this node serves {MAX_WATCHES} watches already: ask another node, or end one of yours"
                 ),
             ),
-            NoFeed::Closed => Self::new(
+            FeedError::Closed => Self::new(
                 Reason::ShuttingDown,
                 "the watch ends, because the node is shutting down: go on at another node",
             ),

@@ -1,7 +1,7 @@
 //! The path of every write: authorize, reserve what it will cost, submit, and interpret the result.
 
 use lograft_actor::tasks::spawn;
-use lograft_actor::tenants::Share;
+use lograft_actor::tenants::PoolPermit;
 use lograft_kv::{Command, Effect, MAX_RETURNED_BYTES, MAX_TOUCHED_KEYS, Op, Refusal, Store, Txn};
 use lograft_node::{ClientRequest, Consistency, ResponseBody};
 use lograft_types::Reason;
@@ -44,7 +44,7 @@ impl Service {
         command: Command,
         refusal: Refusal,
     ) -> Result<Reply<Effect>, Error> {
-        let (signer, unsigned) = command.by();
+        let (user_ref, unsigned) = command.split_user();
         let event = || AuditEvent::write(&command, None);
         match (&refusal, unsigned) {
             (Refusal::Forbidden, Command::Revoke { .. }) => {
@@ -52,13 +52,13 @@ impl Service {
             }
             // The auth state changed while the write was in flight. The new state denies it with the exact reason and
             // outcome, or it allows another attempt.
-            (Refusal::Nobody | Refusal::Forbidden, _) => {
+            (Refusal::Unauthenticated | Refusal::Forbidden, _) => {
                 let retry = async {
                     self.0.node.barrier(context).await?;
                     let command = self.0.authorizer.authorize_write(context, unsigned.clone()).await?;
                     let reply = self.submit(context, &command).await?;
                     match &reply.value {
-                        Effect::Refused(refusal @ (Refusal::Nobody | Refusal::Forbidden)) => {
+                        Effect::Refused(refusal @ (Refusal::Unauthenticated | Refusal::Forbidden)) => {
                             Err(self.0.audit.denied(context, refusal.into(), event()))
                         }
                         Effect::Refused(refusal) => Err(refusal.into()),
@@ -67,13 +67,13 @@ impl Service {
                 };
                 // An earlier attempt with the same request id may have been applied while it was still allowed.
                 retry.await.map_err(|error| match unsigned {
-                    Command::Once(..) if error.outcome == Some(WriteOutcome::NotApplied) => {
+                    Command::Idempotent(..) if error.outcome == Some(WriteOutcome::NotApplied) => {
                         error.maybe_applied_before()
                     }
                     _ => error,
                 })
             }
-            (Refusal::NoLease(lease), _) if signer.is_some() && self.0.audit.is_logged() => {
+            (Refusal::NoLease(lease), _) if user_ref.is_some() && self.0.audit.is_logged() => {
                 if let Ok((_, store)) = self.0.node.view(context, Consistency::Serializable).await {
                     self.0.audit.foreign_lease(context, &store, *lease, event());
                 }
@@ -142,7 +142,7 @@ impl Cost {
     fn worst_case(command: &Command, max_value_bytes: usize) -> Self {
         match inner(command) {
             Command::Txn(txn) => Self {
-                keys: Some(txn.most_work().min(MAX_TOUCHED_KEYS))
+                keys: Some(txn.max_work().min(MAX_TOUCHED_KEYS))
                     .filter(|keys| *keys > CHEAP_KEYS)
                     .unwrap_or(0),
                 response_bytes: txn.max_returned_bytes(max_value_bytes),
@@ -155,7 +155,7 @@ impl Cost {
     fn estimate(context: &RequestContext, store: &Store, command: &Command, worst: Self) -> Self {
         match inner(command) {
             Command::Txn(txn) => {
-                let keys = if worst.keys == 0 { 0 } else { store.touches_by(txn, MAX_TOUCHED_KEYS) };
+                let keys = if worst.keys == 0 { 0 } else { store.count_txn_keys(txn, MAX_TOUCHED_KEYS) };
                 Self {
                     keys: keys.clamp(worst.keys / WORK_DIVISOR, worst.keys),
                     response_bytes: returned_bytes(store, txn)
@@ -173,7 +173,7 @@ impl Cost {
 /// A command without its user and its request id.
 fn inner(command: &Command) -> &Command {
     match command {
-        Command::By(_, command) | Command::Once(_, command) => inner(command),
+        Command::Authenticated(_, command) | Command::Idempotent(_, command) => inner(command),
         command => command,
     }
 }
@@ -210,7 +210,7 @@ fn returned_bytes(store: &Store, txn: &Txn) -> usize {
 /// outcome is known, the permits are kept for `--request-timeout`.
 #[derive(Debug)]
 struct InFlight {
-    permits: Option<(ResponsePermit, Option<Share>)>,
+    permits: Option<(ResponsePermit, Option<PoolPermit>)>,
     until: Instant,
 }
 

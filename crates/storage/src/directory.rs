@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::database::{SnapshotId, database_index, database_path, is_temporary};
 use super::recovery::STARTED_FILE;
 use super::segment::{FORMAT_VERSION, segment_id};
+use super::snapshot::{SnapshotId, is_temporary, snapshot_index, snapshot_path};
 use lograft_os::{HostOs, Lock, Os};
-use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 
 const LOCK_FILE: &str = "LOCK";
 const META_FILE: &str = "meta.json";
@@ -53,7 +53,8 @@ pub struct Meta {
     /// The random number that identifies this directory: drawn when it is made, never 0.
     pub incarnation: u64,
     /// What the node is in its cluster.
-    pub standing: Standing,
+    #[serde(rename = "standing")]
+    pub member_state: MemberState,
     /// The index of the configuration entry that added the node; 0 for a first member.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub added_index: LogIndex,
@@ -61,15 +62,15 @@ pub struct Meta {
     pub members: Vec<Member>,
     /// What the first members have told each other before the cluster began: no other data directory can take the place of
     /// one of theirs. For a node that has joined: those of the others, as it was told then.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub founders: Vec<Founder>,
+    #[serde(rename = "founders", default, skip_serializing_if = "Vec::is_empty")]
+    pub initial_members: Vec<InitialMember>,
     /// The node has begun its log, and may have promised something in it: without the log, the directory is worthless.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_log: bool,
     /// When the node founded a cluster by itself, in seconds since 1970. Soon after that, it may turn out that its address
     /// belongs to a member of another cluster.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub founded_alone_s: Option<u64>,
+    #[serde(rename = "founded_alone_s", default, skip_serializing_if = "Option::is_none")]
+    pub bootstrapped_alone_s: Option<u64>,
     /// The cluster from which the backup came. Its clients may go on with this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<ClusterId>,
@@ -90,7 +91,7 @@ pub struct Meta {
 /// What a node is in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Standing {
+pub enum MemberState {
     /// It asks the members that it was given whether they know it. Its cluster and its id are 0 until it learns them.
     Joining,
     /// One of the first members of a restored cluster. It asks the others whether the cluster may begin.
@@ -320,7 +321,7 @@ impl Directory {
         };
         // Without the mark of a restore, a database file is a backup that somebody keeps here.
         let was_begun = names.iter().any(|name| name == RESTORE_FILE);
-        let is_leftover = |name: &str| is_of_a_start(name) || was_begun && is_of_a_restore(name);
+        let is_leftover = |name: &str| is_startup_leftover(name) || was_begun && is_restore_leftover(name);
         match names.into_iter().find(|name| !is_leftover(name)) {
             Some(found) => Err(DirectoryError::NotEmpty { path: path.to_owned(), found }),
             None => Ok(()),
@@ -386,11 +387,11 @@ impl Directory {
         let names = HostOs.list(&path);
         let names =
             names.map_err(|source| DirectoryError::Io { action: "list", path: path.clone(), source })?;
-        let newest = names.iter().filter_map(|name| database_index(name)).max();
+        let newest = names.iter().filter_map(|name| snapshot_index(name)).max();
         // A log that was begun a moment before a crash may have segments, and nothing else.
         let has_segments = names.iter().any(|name| segment_id(name).is_some());
         if !has_segments && (meta.has_log || newest.is_some() && meta.restored_from.is_none()) {
-            let file = newest.map(|index| database_path(&path, index));
+            let file = newest.map(|index| snapshot_path(&path, index));
             return Err(DirectoryError::LogLost { path, name: meta.name.clone(), file });
         }
         Ok(())
@@ -409,7 +410,7 @@ impl Directory {
     }
 
     /// Whether this is a data directory that some node has begun to use.
-    pub fn is_founded(path: &Path) -> bool {
+    pub fn is_initialized(path: &Path) -> bool {
         HostOs.exists(&path.join(META_FILE))
     }
 
@@ -455,7 +456,7 @@ impl Directory {
     /// Removes a directory whose node was never let into a cluster, so that the one that it took the place of can be put
     /// back. It holds no promise. What cannot be removed stays, such as a file system's own directory.
     pub fn abandon(self) {
-        if self.meta.as_ref().is_some_and(|meta| meta.standing == Standing::Joining) {
+        if self.meta.as_ref().is_some_and(|meta| meta.member_state == MemberState::Joining) {
             for name in [META_FILE, LOCK_FILE] {
                 let _ = HostOs.remove(&self.path.join(name));
             }
@@ -489,20 +490,20 @@ fn check_content(path: &Path) -> Result<(), DirectoryError> {
     if names.iter().any(|name| name == RESTORE_FILE) {
         return Err(DirectoryError::Unfinished { path, found: RESTORE_FILE.to_owned() });
     }
-    match names.into_iter().find(|name| !is_of_a_start(name)) {
+    match names.into_iter().find(|name| !is_startup_leftover(name)) {
         Some(found) => Err(DirectoryError::ForeignContent { path, found }),
         None => Ok(()),
     }
 }
 
 /// Whether an interrupted start may have left this, or every new file system has it.
-fn is_of_a_start(name: &str) -> bool {
+fn is_startup_leftover(name: &str) -> bool {
     name == LOCK_FILE || name.strip_suffix(".tmp") == Some(META_FILE) || name == "lost+found"
 }
 
 /// Whether an interrupted restore may have left this.
-fn is_of_a_restore(name: &str) -> bool {
-    [RESTORE_FILE, META_FILE].contains(&name) || database_index(name).is_some() || is_temporary(name)
+fn is_restore_leftover(name: &str) -> bool {
+    [RESTORE_FILE, META_FILE].contains(&name) || snapshot_index(name).is_some() || is_temporary(name)
 }
 
 fn read_meta(dir: &Path) -> Result<Option<Meta>, DirectoryError> {
@@ -558,8 +559,8 @@ pub(super) fn parse_meta(dir: &Path, bytes: &[u8]) -> Result<Meta, DirectoryErro
         return Err(broken("its checksum does not fit".to_owned()));
     }
     let meta: Meta = serde_json::from_value(json).map_err(|error| broken(error.to_string()))?;
-    if (meta.standing == Standing::Joining) != (meta.node_id == NodeId::new(0)) {
-        return Err(broken(format!("node {} with standing {:?}", meta.node_id, meta.standing)));
+    if (meta.member_state == MemberState::Joining) != (meta.node_id == NodeId::new(0)) {
+        return Err(broken(format!("node {} with standing {:?}", meta.node_id, meta.member_state)));
     }
     if meta.incarnation == 0 {
         return Err(broken("its incarnation is 0".to_owned()));

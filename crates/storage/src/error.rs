@@ -41,9 +41,9 @@ pub enum LogError {
     },
     /// The log does not reach back to the database file.
     #[error(
-        "{dir} lacks the entries {} to {log_start}: the newest whole database file covers those up to {database}, and \
+        "{dir} lacks the entries {} to {log_start}: the newest whole database file covers those up to {snapshot}, and \
          the log begins after {log_start}. Nothing was changed. {KEEP}; `lograft verify DIR` shows what is whole",
-        database.next()
+        snapshot.next()
     )]
     Gap {
         /// The data directory.
@@ -51,11 +51,11 @@ pub enum LogError {
         /// Where the log begins.
         log_start: LogIndex,
         /// What the database file covers; 0 without one.
-        database: LogIndex,
+        snapshot: LogIndex,
     },
     /// The log and the database file come from different histories.
     #[error(
-        "{dir} is damaged: the log has entry {log} and says that it is committed, the database file has {database}. \
+        "{dir} is damaged: the log has entry {log} and says that it is committed, the database file has {snapshot}. \
          Nothing was changed. {KEEP}"
     )]
     Contradiction {
@@ -64,7 +64,7 @@ pub enum LogError {
         /// The log's entry.
         log: EntryId,
         /// The database file's.
-        database: EntryId,
+        snapshot: EntryId,
     },
     /// A newer version of the program wrote it.
     #[error("{file} has format {found}, this program knows formats up to {known}: use a newer lograft")]
@@ -103,7 +103,7 @@ pub enum LogError {
     },
     /// The write does not fit: nothing of it was written. It may be tried again once a segment is prepared.
     #[error("a write of {bytes} bytes does not fit: the next segment is not ready")]
-    NoRoom {
+    NoSpace {
         /// The bytes that it needs.
         bytes: u64,
     },

@@ -21,7 +21,7 @@ use lograft_types::{Entry, EntryId, EntryMeta, HardState, MAX_COUNTER};
 mod directory;
 mod segment;
 
-pub use super::database::fuzzing::database;
+pub use super::snapshot::fuzzing::snapshot;
 pub use directory::directory;
 pub use segment::segment;
 
@@ -38,7 +38,7 @@ impl Content {
     ///
     /// # Panics
     /// If the two disagree.
-    fn of(log: &Log<MemOs>, recovered: &RecoveredLog) -> Self {
+    fn from_log(log: &Log<MemOs>, recovered: &RecoveredLog) -> Self {
         let entries = all(log, recovered.log_start);
         let metas = entries.iter().map(|entry| EntryMeta {
             id: entry.id,
@@ -77,12 +77,12 @@ pub fn record(bytes: &[u8]) -> &'static str {
     if header(bytes) {
         return "segment header";
     }
-    let as_it_is = judge(bytes, offset, seed, flip);
+    let unmodified = check_input(bytes, offset, seed, flip);
     let mut whole = bytes.to_vec();
-    if as_it_is == "broken" && make_whole(&mut whole, seed) {
-        return judge(&whole, offset, seed, flip);
+    if unmodified == "broken" && make_whole(&mut whole, seed) {
+        return check_input(&whole, offset, seed, flip);
     }
-    as_it_is
+    unmodified
 }
 
 /// Whether the bytes are a segment's header, or would be with the right checksum.
@@ -105,9 +105,9 @@ fn header(bytes: &[u8]) -> bool {
 
 /// Makes a whole record of bytes that could be one, with a length that fits and the right checksum.
 fn make_whole(bytes: &mut [u8], seed: u32) -> bool {
-    let Some(room) = bytes.len().checked_sub(HEADER_BYTES) else { return false };
+    let Some(max_length) = bytes.len().checked_sub(HEADER_BYTES) else { return false };
     let length = u32::from_le_bytes(bytes[8..12].try_into().expect("four bytes"));
-    let length = (length as usize).min(room);
+    let length = (length as usize).min(max_length);
     bytes[8..12].copy_from_slice(&u32::try_from(length).expect("inputs are short").to_le_bytes());
     let summed = crc32c::crc32c(&bytes[4..HEADER_BYTES + length]);
     let crc = crc32c::crc32c_append(summed, &seed.to_le_bytes());
@@ -116,7 +116,7 @@ fn make_whole(bytes: &mut [u8], seed: u32) -> bool {
 }
 
 /// Checks what must hold for a record. `flip` chooses the bit of it to flip.
-fn judge(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
+fn check_input(bytes: &[u8], offset: u64, seed: u32, flip: usize) -> &'static str {
     let (record, crc) = match Record::decode(bytes, offset, seed) {
         RecordRead::Record { record, crc } => (record, crc),
         RecordRead::UnknownKind { durable, .. } => {
@@ -182,9 +182,9 @@ pub fn meta(bytes: &[u8]) -> &'static str {
 ///
 /// # Panics
 /// If one does not, or if recovery changes a log that it refuses.
-fn open_and_go_on(os: &MemOs, database: EntryId) -> Result<(Content, RecoveredLog), super::LogError> {
+fn open_and_append(os: &MemOs, snapshot: EntryId) -> Result<(Content, RecoveredLog), super::LogError> {
     let before = os.counts();
-    let (mut log, recovered) = match open_after(os, database) {
+    let (mut log, recovered) = match open_after(os, snapshot) {
         Ok(opened) => opened,
         Err(error) => {
             // Flushes make durable what was there, and reads change nothing.
@@ -193,10 +193,10 @@ fn open_and_go_on(os: &MemOs, database: EntryId) -> Result<(Content, RecoveredLo
             return Err(error);
         }
     };
-    let content = Content::of(&log, &recovered);
+    let content = Content::from_log(&log, &recovered);
     for seed in [1, 2] {
-        let (again, found) = open_after(&os.crash(seed), database).expect("what was opened opens again");
-        assert_eq!(Content::of(&again, &found), content, "recovery is repeated");
+        let (again, found) = open_after(&os.crash(seed), snapshot).expect("what was opened opens again");
+        assert_eq!(Content::from_log(&again, &found), content, "recovery is repeated");
         assert_eq!(found.repaired, None, "what was cut stays cut");
     }
     let mut expected = content.clone();
@@ -212,8 +212,8 @@ fn open_and_go_on(os: &MemOs, database: EntryId) -> Result<(Content, RecoveredLo
     }
     log.flush().expect("an opened log is flushed");
     drop(log);
-    let (log, found) = open_after(&os.crash(3), database).expect("what was appended opens again");
-    assert_eq!(Content::of(&log, &found), expected, "what was appended and flushed is there");
+    let (log, found) = open_after(&os.crash(3), snapshot).expect("what was appended opens again");
+    assert_eq!(Content::from_log(&log, &found), expected, "what was appended and flushed is there");
     Ok((content, recovered))
 }
 
@@ -222,23 +222,23 @@ mod corpora {
     use super::*;
 
     #[test]
-    fn of_record() {
+    fn record_corpus() {
         let reaches = ["broken", "unknown kind", "record", "segment start", "segment header"];
         lograft_fuzzing::play("record", record, &reaches);
     }
 
     #[test]
-    fn of_segment() {
+    fn segment_corpus() {
         lograft_fuzzing::play("segment", segment, &["whole", "cut", "damaged", "newer", "foreign"]);
     }
 
     #[test]
-    fn of_directory() {
+    fn directory_corpus() {
         lograft_fuzzing::play("directory", directory, &["whole", "damage found", "damage survived"]);
     }
 
     #[test]
-    fn of_meta() {
+    fn meta_corpus() {
         lograft_fuzzing::play("meta", meta, &["meta", "newer format", "broken"]);
     }
 }

@@ -54,7 +54,7 @@ pub enum Problem {
     NoLog(PathBuf),
     /// Damage: the next start will be refused.
     #[error(transparent)]
-    Damaged(LogError),
+    Corrupt(LogError),
 }
 
 /// The records of a log, in order; a problem comes last.
@@ -69,10 +69,10 @@ pub struct Records<O: Os> {
 }
 
 /// Begins to read the records of the log in `dir`. A first pass reads all of them, and checks that they are
-/// consistent with each other and with the database file. `database` is the last entry that the file covers, or the
+/// consistent with each other and with the database file. `snapshot` is the last entry that the file covers, or the
 /// origin without a file.
-pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, database: EntryId) -> Records<O> {
-    let problem = match recovery::examine(&os, dir, identity, database) {
+pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, snapshot: EntryId) -> Records<O> {
+    let problem = match recovery::examine(&os, dir, identity, snapshot) {
         Ok(found) => {
             let has_log = found.tail.is_some();
             let cut = found.tail.and_then(|tail| tail.cut);
@@ -80,7 +80,7 @@ pub fn records<O: Os>(os: O, dir: &Path, identity: Identity, database: EntryId) 
             let no_log = || (!has_log).then(|| Problem::NoLog(dir.to_owned()));
             cut.or(unfinished).map(Problem::Torn).or_else(no_log)
         }
-        Err(error) => Some(Problem::Damaged(error)),
+        Err(error) => Some(Problem::Corrupt(error)),
     };
     // Without a list there is nothing to read, and the problem says why.
     let segments = recovery::segments_in(&os, dir).unwrap_or(RangeInclusive::new(1, 0));

@@ -8,7 +8,7 @@
 //! - [`LogReader`] reads entries from any thread while the log is written.
 //! - [`Os`] is the seam to the operating system: everything above also runs on `MemOs`, a disk in memory that
 //!   loses unflushed data at a power cut.
-//! - [`database`] writes, reads and receives database files, each of which replaces the log up to its last entry.
+//! - [`snapshot`] writes, reads and receives database files, each of which replaces the log up to its last entry.
 //! - [`inspect`] reads the records of a stopped node, damaged or not.
 //!
 //! The order of calls: [`Directory::open`], [`Directory::initialize`] at the first start, [`Log::open`] with
@@ -16,7 +16,6 @@
 
 #![forbid(unsafe_code)]
 
-pub mod database;
 mod directory;
 mod error;
 #[cfg(any(test, fuzzing))]
@@ -27,12 +26,13 @@ mod reader;
 mod record;
 mod recovery;
 mod segment;
+pub mod snapshot;
 mod state;
 #[cfg(any(test, fuzzing))]
 mod testing;
 mod writer;
 
-pub use directory::{Directory, DirectoryError, Meta, Standing};
+pub use directory::{Directory, DirectoryError, MemberState, Meta};
 pub use error::{LogError, ReadError};
 pub use log::{Credit, FreshLog, Log, LogOptions, RecoveredLog, Removal};
 pub use lograft_os::{HostOs, Os, RealOs};

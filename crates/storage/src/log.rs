@@ -18,7 +18,7 @@
 //! segments that are left without entries, oldest first.
 //!
 //! Caveats: on a disk that stays full, terms and votes eventually use up the reserve (48 bytes each); then the log
-//! fails with [`LogError::NoRoom`].
+//! fails with [`LogError::NoSpace`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -162,7 +162,7 @@ struct ActiveSegment<O: Os> {
     last_crc: u32,
     last_kind: RecordKind,
     /// The commit index that the segment already records.
-    told_committed: LogIndex,
+    recorded_committed: LogIndex,
 }
 
 impl<O: Os> ActiveSegment<O> {
@@ -175,7 +175,7 @@ impl<O: Os> ActiveSegment<O> {
             durable: FIRST_RECORD,
             last_crc: 0,
             last_kind: RecordKind::SegmentStart,
-            told_committed: LogIndex::ZERO,
+            recorded_committed: LogIndex::ZERO,
         }
     }
 
@@ -195,7 +195,7 @@ impl<O: Os> Log<O> {
     /// [`Self::flush`].
     ///
     /// # Errors
-    /// [`LogError::OutOfOrder`] and [`LogError::NoRoom`]: nothing was written. Any other error closes the log.
+    /// [`LogError::OutOfOrder`] and [`LogError::NoSpace`]: nothing was written. Any other error closes the log.
     pub fn append_write(&mut self, write: &LogWrite) -> Result<(), LogError> {
         self.check_open()?;
         if write.seq <= self.written {
@@ -212,7 +212,7 @@ impl<O: Os> Log<O> {
         let hard_state_bytes = write.hard_state.map(|_| HARD_STATE_BYTES);
         let reset_bytes = write.reset.map(|_| RESET_BYTES);
         let first = hard_state_bytes.into_iter().chain(reset_bytes);
-        self.make_room(first.chain(write.entries.iter().map(entry_bytes)))?;
+        self.ensure_space(first.chain(write.entries.iter().map(entry_bytes)))?;
         if let Some(hard_state) = write.hard_state {
             self.put_hard_state(hard_state)?;
         }
@@ -233,7 +233,8 @@ impl<O: Os> Log<O> {
 
     /// Whether a sync marker would record anything new.
     pub fn is_unproved(&self) -> bool {
-        self.active.last_kind != RecordKind::SyncMarker || self.active.told_committed < self.state.committed
+        self.active.last_kind != RecordKind::SyncMarker
+            || self.active.recorded_committed < self.state.committed
     }
 
     /// Makes everything durable that was appended. Returns the number of the last write.
@@ -271,10 +272,10 @@ impl<O: Os> Log<O> {
         let spare = self.options.reserve_bytes / 2 + MARK_BYTES;
         let is_scarce = self.prepared.is_empty() && self.active.free_bytes() < spare;
         if self.is_unproved() && !is_scarce {
-            self.make_room([MARK_BYTES].into_iter())?;
+            self.ensure_space([MARK_BYTES].into_iter())?;
             let (last, committed) = (self.state.last(), self.state.committed);
             self.put(RecordKind::SyncMarker, last.index, last.term, &record::encode_committed(committed))?;
-            self.active.told_committed = committed;
+            self.active.recorded_committed = committed;
         }
         Ok(written)
     }
@@ -350,7 +351,7 @@ impl<O: Os> Log<O> {
     /// the credit needs it.
     fn preparation(&self, wanted_bytes: u64) -> Preparation<O> {
         let last = self.last_segment();
-        let usual_bytes = last.size_bytes.saturating_mul(2).min(self.full_grown_bytes());
+        let usual_bytes = last.size_bytes.saturating_mul(2).min(self.segment_size_limit_bytes());
         let needed_bytes = match wanted_bytes {
             0 => 0,
             _ => wanted_bytes
@@ -370,10 +371,10 @@ impl<O: Os> Log<O> {
 
     /// The size at which segments stop doubling. They never shrink, and no delete frees the last two. So on a small disk they
     /// stay small, or they alone would fill it for good.
-    fn full_grown_bytes(&self) -> u64 {
+    fn segment_size_limit_bytes(&self) -> u64 {
         // If the disk does not say, the preparation finds out.
-        let share_bytes = self.os.free_bytes(&self.dir).unwrap_or(u64::MAX) / FREE_SEGMENTS;
-        let fitting_bytes: u64 = 1 << share_bytes.max(1).ilog2();
+        let budget_bytes = self.os.free_bytes(&self.dir).unwrap_or(u64::MAX) / FREE_SEGMENTS;
+        let fitting_bytes: u64 = 1 << budget_bytes.max(1).ilog2();
         fitting_bytes.max(self.last_segment().size_bytes).min(self.options.max_segment_bytes)
     }
 
@@ -463,19 +464,19 @@ impl<O: Os> Log<O> {
     }
 
     /// Checks that records of these sizes fit. Prepares segments now if that helps and no preparation is out.
-    fn make_room(&mut self, sizes: impl Iterator<Item = u64> + Clone) -> Result<(), LogError> {
-        let no_room = LogError::NoRoom { bytes: sizes.clone().fold(0, u64::saturating_add) };
+    fn ensure_space(&mut self, sizes: impl Iterator<Item = u64> + Clone) -> Result<(), LogError> {
+        let no_space = LogError::NoSpace { bytes: sizes.clone().fold(0, u64::saturating_add) };
         let largest = sizes.clone().max().unwrap_or(0);
         while !self.fits(sizes.clone()) {
             if self.preparing.is_some() || largest > capacity(MAX_SEGMENT_BYTES) {
-                return Err(no_room);
+                return Err(no_space);
             }
-            let usual_bytes = capacity(self.full_grown_bytes());
+            let usual_bytes = capacity(self.segment_size_limit_bytes());
             match self.preparation(if largest > usual_bytes { largest } else { 0 }).run() {
                 Ok(segment) => self.prepared(segment),
                 Err(error) => {
                     self.preparation_failed(&error, false);
-                    return Err(no_room);
+                    return Err(no_space);
                 }
             }
         }
@@ -562,7 +563,7 @@ impl<O: Os> Log<O> {
     /// Ends the active segment, flushes it, and starts the next one.
     fn roll(&mut self) -> Result<(), LogError> {
         if self.prepared.is_empty() {
-            return Err(LogError::NoRoom { bytes: 0 });
+            return Err(LogError::NoSpace { bytes: 0 });
         }
         if self.active.last_kind != RecordKind::SegmentEnd {
             let next = LogIndex::new(self.active.header.id + 1);
@@ -590,7 +591,7 @@ impl<O: Os> Log<O> {
         let start = SegmentStart { prev_segment, prev_segment_crc, committed, hard_state };
         let last = self.state.last();
         self.put_here(RecordKind::SegmentStart, last.index.next(), last.term, &start.encode())?;
-        self.active.told_committed = committed;
+        self.active.recorded_committed = committed;
         Ok(())
     }
 

@@ -121,7 +121,7 @@ impl<F> Index<F> {
         self.slots.push_back(slot);
     }
 
-    pub(super) fn is_without_segments(&self) -> bool {
+    pub(super) fn has_no_segments(&self) -> bool {
         self.segments.is_empty()
     }
 
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_has_begun_goes_on_when_its_segment_is_removed() {
+    fn a_read_in_progress_continues_when_its_segment_is_removed() {
         let temporary = tempfile::tempdir().unwrap();
         let (mut log, _) = Log::open(RealOs, temporary.path(), IDENTITY, SMALL, EntryId::ORIGIN).unwrap();
         log.append_write(&write(1, None, entries(1..=400, 1))).unwrap();

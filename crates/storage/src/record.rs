@@ -210,7 +210,10 @@ impl SegmentStart {
             prev_segment: u64_at(bytes, 0),
             prev_segment_crc: u32_at(bytes, 8),
             committed: LogIndex::new(u64_at(bytes, 16)),
-            hard_state: HardState { term: Term::new(u64_at(bytes, 32)), vote: vote_of(u64_at(bytes, 40)) },
+            hard_state: HardState {
+                term: Term::new(u64_at(bytes, 32)),
+                vote: vote_from_number(u64_at(bytes, 40)),
+            },
         })
     }
 }
@@ -234,14 +237,14 @@ pub(super) fn decode_committed(record: &Record<'_>) -> Option<LogIndex> {
 /// The hard state in a record of that kind.
 pub(super) fn decode_hard_state(record: &Record<'_>) -> Option<HardState> {
     let bytes: [u8; HARD_STATE_PAYLOAD_BYTES] = record.payload.try_into().ok()?;
-    Some(HardState { term: record.term, vote: vote_of(u64::from_le_bytes(bytes)) })
+    Some(HardState { term: record.term, vote: vote_from_number(u64::from_le_bytes(bytes)) })
 }
 
 fn vote_number(vote: Option<NodeId>) -> u64 {
     vote.map_or(0, NodeId::get)
 }
 
-fn vote_of(number: u64) -> Option<NodeId> {
+fn vote_from_number(number: u64) -> Option<NodeId> {
     (number != 0).then_some(NodeId::new(number))
 }
 

@@ -66,7 +66,7 @@ pub(super) struct Scan<F> {
     /// The segments before the tail, oldest first.
     pub(super) sealed: Vec<SealedSegment>,
     /// The commit index according to the records.
-    pub(super) told_committed: LogIndex,
+    pub(super) recorded_committed: LogIndex,
     /// An install was cut short: the whole log is to be dropped.
     pub(super) is_superseded: bool,
 }
@@ -99,7 +99,7 @@ impl<F> Default for Scan<F> {
             tail: None,
             prepared: Vec::new(),
             sealed: Vec::new(),
-            told_committed: LogIndex::ZERO,
+            recorded_committed: LogIndex::ZERO,
             is_superseded: false,
         }
     }
@@ -143,13 +143,13 @@ pub(super) fn refresh<O: Os>(os: &O, dir: &Path) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Reads the whole log in `dir` and changes nothing. `database` is the last entry that the database file covers, or
+/// Reads the whole log in `dir` and changes nothing. `snapshot` is the last entry that the database file covers, or
 /// the origin without a file.
 pub(super) fn examine<O: Os>(
     os: &O,
     dir: &Path,
     identity: Identity,
-    database: EntryId,
+    snapshot: EntryId,
 ) -> Result<Scan<O::File>, LogError> {
     let mut probes = Vec::new();
     for id in segments_in(os, dir)? {
@@ -161,16 +161,16 @@ pub(super) fn examine<O: Os>(
         match table::role(probe.begin, position < started, probe.proof) {
             Role::Part => {
                 let image = load(os, dir, probe.header.id, Some(identity))?;
-                replay(&mut found, &image, &probes[position + 1..], database.index)?;
+                replay(&mut found, &image, &probes[position + 1..], snapshot.index)?;
             }
             Role::Prepared => found.prepared.push((probe.header, None)),
             Role::Unfinished => {
                 mark!(RollStarted);
                 found.prepared.push((probe.header, probe.rest.clone()));
             }
-            Role::Damaged(reason) => {
+            Role::Corrupt(reason) => {
                 let index = found.state.last().index;
-                return Err(damaged(segment_path(dir, probe.header.id), FIRST_RECORD, index, reason));
+                return Err(corrupt(segment_path(dir, probe.header.id), FIRST_RECORD, index, reason));
             }
         }
     }
@@ -178,10 +178,10 @@ pub(super) fn examine<O: Os>(
     // A log begins with segment 1. If the first one left has a higher number, earlier ones were removed.
     if found.tail.is_none() && (first > 1 || was_started(os, dir)?) {
         let reason = "the log was begun once, but no started segment is left";
-        return Err(damaged(segment_path(dir, first), 0, LogIndex::ZERO, reason));
+        return Err(corrupt(segment_path(dir, first), 0, LogIndex::ZERO, reason));
     }
-    found.told_committed = found.state.committed;
-    fit::fit(&mut found, dir, database)?;
+    found.recorded_committed = found.state.committed;
+    fit::fit(&mut found, dir, snapshot)?;
     Ok(found)
 }
 
@@ -199,7 +199,7 @@ pub(super) fn segments_in<O: Os>(os: &O, dir: &Path) -> Result<RangeInclusive<u6
     match (first..=last).zip(ids).find(|(expected, id)| expected != id) {
         Some((missing, _)) => {
             let path = segment_path(dir, missing);
-            Err(damaged(path, 0, LogIndex::ZERO, "the file is missing, but later ones exist"))
+            Err(corrupt(path, 0, LogIndex::ZERO, "the file is missing, but later ones exist"))
         }
         None => Ok(first..=last),
     }
@@ -215,22 +215,22 @@ pub(super) fn load<O: Os>(
     load_up_to(os, dir, id, identity, u64::MAX)
 }
 
-/// The same, but reads at most `most_bytes` of it.
+/// The same, but reads at most `max_bytes` of it.
 fn load_up_to<O: Os>(
     os: &O,
     dir: &Path,
     id: u64,
     identity: Option<Identity>,
-    most_bytes: u64,
+    max_bytes: u64,
 ) -> Result<Image<O::File>, LogError> {
     let path = segment_path(dir, id);
     let file = os.open(&path).map_err(LogError::io("open", &path))?;
     let size = file.size_bytes().map_err(LogError::io("read the size of", &path))?;
-    let refuse = |reason| damaged(path.clone(), 0, LogIndex::ZERO, reason);
+    let refuse = |reason| corrupt(path.clone(), 0, LogIndex::ZERO, reason);
     if !(FIRST_RECORD..=MAX_SEGMENT_BYTES).contains(&size) {
         return Err(refuse("the file is too small or too large for a segment"));
     }
-    let wanted = usize::try_from(size.min(most_bytes));
+    let wanted = usize::try_from(size.min(max_bytes));
     let mut bytes = vec![0; wanted.map_err(|_| refuse("the file does not fit into memory"))?];
     file.read_at(0, &mut bytes).map_err(LogError::io("read", &path))?;
     let bytes = Bytes::from(bytes);
@@ -253,7 +253,7 @@ fn load_up_to<O: Os>(
     Ok(Image { path, file: Arc::new(file), header, bytes })
 }
 
-fn damaged(file: PathBuf, offset: u64, index: LogIndex, reason: &str) -> LogError {
+fn corrupt(file: PathBuf, offset: u64, index: LogIndex, reason: &str) -> LogError {
     LogError::Corrupt { file, offset, index, reason: reason.to_owned() }
 }
 
@@ -330,9 +330,9 @@ fn replay<F>(
     covered: LogIndex,
 ) -> Result<(), LogError> {
     let id = image.header.id;
-    let is_first = found.index.is_without_segments();
+    let is_first = found.index.has_no_segments();
     let fail = |found: &Scan<F>, offset, reason: &str| {
-        damaged(image.path.clone(), offset, found.state.last().index, reason)
+        corrupt(image.path.clone(), offset, found.state.last().index, reason)
     };
     let segment = u32::try_from(id).map_err(|_| fail(found, 0, "its number is too large for a segment"))?;
     found.index.add_segment(segment, image.header.seed, Arc::clone(&image.file));
@@ -343,8 +343,8 @@ fn replay<F>(
         Err(reason) => (Stop::Contradiction, Some(reason)),
     };
     let proof = stop == Stop::Broken && image.proves(reading.offset);
-    let cut = match table::decide(stop, next_of(id, reading.last_crc, later), proof) {
-        Decision::GoOn => {
+    let cut = match table::decide(stop, classify_next(id, reading.last_crc, later), proof) {
+        Decision::Advance => {
             found.sealed.push(SealedSegment { id: segment, size_bytes: image.header.size_bytes });
             return Ok(());
         }
@@ -367,7 +367,7 @@ fn replay<F>(
     Ok(())
 }
 
-fn next_of(id: u64, last_crc: u32, later: &[Probe]) -> Next {
+fn classify_next(id: u64, last_crc: u32, later: &[Probe]) -> Next {
     let continues = |start: &SegmentStart| start.prev_segment == id && start.prev_segment_crc == last_crc;
     match later.first() {
         None => Next::Missing,

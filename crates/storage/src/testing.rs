@@ -32,8 +32,8 @@ pub(super) fn try_open(os: &MemOs) -> Result<(Log<MemOs>, RecoveredLog), LogErro
 }
 
 /// Opens a log whose database file covers the entries up to this one.
-pub(super) fn open_after(os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
-    Log::open(os.clone(), dir(), IDENTITY, SMALL, database)
+pub(super) fn open_after(os: &MemOs, snapshot: EntryId) -> Result<(Log<MemOs>, RecoveredLog), LogError> {
+    Log::open(os.clone(), dir(), IDENTITY, SMALL, snapshot)
 }
 
 pub(super) fn entry(index: u64, term: u64, payload: &[u8]) -> Entry {

@@ -79,7 +79,7 @@ impl From<LogError> for LogFailure {
 
 impl LogReport {
     /// What a log says of itself. It does not know what its owner has seen become durable, nor how long that took.
-    pub fn of<O: Os>(log: &Log<O>) -> Self {
+    pub fn from_log<O: Os>(log: &Log<O>) -> Self {
         let space = log.credit();
         Self {
             credit_bytes: space.credit_bytes,
@@ -128,9 +128,9 @@ impl LogThread {
     pub fn spawn<O: Os>(log: Log<O>, on_report: impl Fn(LogReport) + Send + 'static) -> Self {
         let (commands, waiting) = mpsc::channel();
         let (alive, owner) = mpsc::channel();
-        let news = commands.clone();
+        let notify = commands.clone();
         let thread = threads::spawn("lograft-log", move || {
-            let (preparer, outcomes) = Preparer::spawn(news);
+            let (preparer, outcomes) = Preparer::spawn(notify);
             let persisted = log.written();
             let preparer = Some(preparer);
             let driver = Driver {
@@ -211,26 +211,26 @@ enum JobOutcome<O: Os> {
 }
 
 impl<O: Os> Preparer<O> {
-    fn spawn(news: Sender<Message>) -> (Self, Receiver<JobOutcome<O>>) {
+    fn spawn(notify: Sender<Message>) -> (Self, Receiver<JobOutcome<O>>) {
         let (jobs, orders) = mpsc::channel();
         let (results, outcomes) = mpsc::channel();
-        let chores = Chores { orders, results, news, preparation: None, removal: None };
-        let thread = threads::spawn("lograft-prepare", move || chores.run());
+        let background_jobs = BackgroundJobs { orders, results, notify, preparation: None, removal: None };
+        let thread = threads::spawn("lograft-prepare", move || background_jobs.run());
         (Self { jobs, thread }, outcomes)
     }
 }
 
 /// What runs on the thread that prepares and removes segments. A job that fails is retried, and does not hold up the
 /// other: a removal may free the space that a preparation lacks.
-struct Chores<O: Os> {
+struct BackgroundJobs<O: Os> {
     orders: Receiver<Job<O>>,
     results: Sender<JobOutcome<O>>,
-    news: Sender<Message>,
+    notify: Sender<Message>,
     preparation: Option<Preparation<O>>,
     removal: Option<Removal<O>>,
 }
 
-impl<O: Os> Chores<O> {
+impl<O: Os> BackgroundJobs<O> {
     fn run(mut self) {
         loop {
             let is_idle = self.preparation.is_none() && self.removal.is_none();
@@ -273,7 +273,7 @@ impl<O: Os> Chores<O> {
     }
 
     fn report(&self, outcome: JobOutcome<O>) -> bool {
-        self.results.send(outcome).is_ok() && self.news.send(Message::Preparation).is_ok()
+        self.results.send(outcome).is_ok() && self.notify.send(Message::Preparation).is_ok()
     }
 }
 
@@ -323,7 +323,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     fn work(&mut self) -> Result<(), LogError> {
         let (mut proved, mut turns) = (false, 0_u64);
         loop {
-            self.order_next();
+            self.dispatch_jobs();
             let first = if proved {
                 recv(&self.waiting).map_err(|_| RecvTimeoutError::Disconnected)
             } else {
@@ -385,17 +385,17 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
             match self.log.append_write(write) {
                 // The preparer is late. Wait for its segment: the log must not fail just because it did not
                 // wait.
-                Err(LogError::NoRoom { bytes }) if self.log.is_preparing() => {
-                    let outcome = recv(&self.outcomes).map_err(|_| LogError::NoRoom { bytes })?;
+                Err(LogError::NoSpace { bytes }) if self.log.is_preparing() => {
+                    let outcome = recv(&self.outcomes).map_err(|_| LogError::NoSpace { bytes })?;
                     let failed = matches!(outcome, JobOutcome::Prepared(Err(_)));
                     self.take_outcome(outcome);
                     if failed {
-                        return Err(LogError::NoRoom { bytes });
+                        return Err(LogError::NoSpace { bytes });
                     }
                 }
                 appended => return appended,
             }
-            self.order_next();
+            self.dispatch_jobs();
         }
     }
 
@@ -403,7 +403,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
         while let Ok(outcome) = self.outcomes.try_recv() {
             self.take_outcome(outcome);
         }
-        self.order_next();
+        self.dispatch_jobs();
     }
 
     fn take_outcome(&mut self, outcome: JobOutcome<O>) {
@@ -415,7 +415,7 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
     }
 
     /// Hands the preparer the jobs that are due.
-    fn order_next(&mut self) {
+    fn dispatch_jobs(&mut self) {
         let Some(preparer) = &self.preparer else { return };
         let removal = self.log.take_removal().map(Job::Remove);
         let preparation = self.log.take_preparation().map(Job::Prepare);
@@ -427,7 +427,12 @@ impl<O: Os, F: Fn(LogReport)> Driver<O, F> {
 
     fn report(&mut self, failed: Option<LogFailure>) {
         let took = std::mem::take(&mut self.took);
-        (self.on_report)(LogReport { persisted: self.persisted, took, failed, ..LogReport::of(&self.log) });
+        (self.on_report)(LogReport {
+            persisted: self.persisted,
+            took,
+            failed,
+            ..LogReport::from_log(&self.log)
+        });
     }
 }
 

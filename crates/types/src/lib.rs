@@ -23,10 +23,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use membership::{
-    ConfiguredMember, Founder, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
+    ConfiguredMember, InitialMember, MAX_MEMBERS, MAX_MEMBERSHIP_BYTES, MAX_NAME_BYTES, MAX_URL_BYTES,
     MemberChange, Membership, MembershipError,
 };
-pub use names::{MAX_PEER_URLS, advertised, check_name, check_peer_urls};
+pub use names::{MAX_PEER_URLS, check_name, check_peer_urls, parse_advertised_url};
 pub use reason::Reason;
 pub use url::HttpUrl;
 

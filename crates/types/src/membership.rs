@@ -70,7 +70,7 @@ pub struct ConfiguredMember {
 
 /// What one of the first members has told the others before the cluster began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Founder {
+pub struct InitialMember {
     /// Its id.
     pub id: NodeId,
     /// The incarnation of its data directory.
@@ -155,24 +155,24 @@ impl Membership {
     /// Notes what the first members have told each other, until an entry of the log says it. From the first entry on, no
     /// other data directory can then take the place of one that has made promises.
     #[must_use]
-    pub fn with_founders(mut self, founders: &[Founder]) -> Self {
-        for founder in founders.iter().filter(|_| self.index == LogIndex::ZERO) {
-            if let Some(member) = self.members.iter_mut().find(|member| member.id == founder.id) {
-                (member.incarnation, member.feature_level) = (founder.incarnation, founder.feature_level);
+    pub fn with_initial_members(mut self, initial_members: &[InitialMember]) -> Self {
+        for initial in initial_members.iter().filter(|_| self.index == LogIndex::ZERO) {
+            if let Some(member) = self.members.iter_mut().find(|member| member.id == initial.id) {
+                (member.incarnation, member.feature_level) = (initial.incarnation, initial.feature_level);
             }
         }
         self
     }
 
     /// What the first members have told each other, as far as it is known.
-    pub fn founders(&self) -> Vec<Founder> {
+    pub fn initial_members(&self) -> Vec<InitialMember> {
         let known = self.members.iter().filter(|member| member.incarnation != 0);
-        let founder = |member: &ConfiguredMember| Founder {
+        let initial = |member: &ConfiguredMember| InitialMember {
             id: member.id,
             incarnation: member.incarnation,
             feature_level: member.feature_level,
         };
-        known.map(founder).collect()
+        known.map(initial).collect()
     }
 
     /// Whether this is a joint configuration, in which two majorities must agree.
@@ -200,7 +200,7 @@ impl Membership {
 
     /// The index of this configuration, if it is one for good and a node was removed before it. `added_index`: the entry that
     /// added the node.
-    pub fn removal_of(&self, node: NodeId, added_index: LogIndex) -> Option<LogIndex> {
+    pub fn removal_index(&self, node: NodeId, added_index: LogIndex) -> Option<LogIndex> {
         let is_final = self.index > LogIndex::ZERO && !self.is_joint();
         let is_known = added_index <= self.index;
         (is_final && is_known && self.member(node).is_none()).then_some(self.index)
@@ -228,10 +228,10 @@ impl Membership {
         check(self.members.len() <= MAX_MEMBERS, || format!("it has {} members", self.members.len()))?;
         check(!self.voters.is_empty(), || "it has no voters".to_owned())?;
         let ids: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
-        check(rise(&ids), || "the ids of the members do not rise".to_owned())?;
+        check(is_strictly_increasing(&ids), || "the ids of the members do not rise".to_owned())?;
         let lists = [("voters", &self.voters), ("outgoing", &self.outgoing), ("learners", &self.learners)];
         for (list, ids) in lists {
-            check(rise(ids), || format!("{list} does not rise"))?;
+            check(is_strictly_increasing(ids), || format!("{list} does not rise"))?;
             if let Some(id) = ids.iter().find(|id| self.member(**id).is_none()) {
                 return Err(MembershipError(format!("{list} has {id}, which is no member")));
             }
@@ -253,25 +253,27 @@ impl Membership {
     pub fn decode(json: &[u8]) -> Result<Self, MembershipError> {
         check(json.len() <= MAX_MEMBERSHIP_BYTES, || format!("it has {} bytes", json.len()))?;
         // The message may quote a field's name, control characters included.
-        let said =
+        let invalid =
             |error: serde_json::Error| MembershipError(error.to_string().replace(char::is_control, "?"));
-        let membership: Self = serde_json::from_slice(json).map_err(said)?;
+        let membership: Self = serde_json::from_slice(json).map_err(invalid)?;
         check(membership.encode()? == json, || "it is not spelled as this program would".to_owned())?;
         Ok(membership)
     }
 }
 
 impl ConfiguredMember {
-    fn check(&self, of: &Membership) -> Result<(), MembershipError> {
+    fn check(&self, membership: &Membership) -> Result<(), MembershipError> {
         let Self { id, name, added_index, .. } = self;
         check(id.get() != 0, || "a member has the id 0".to_owned())?;
-        let has_role = [&of.voters, &of.outgoing, &of.learners].iter().any(|ids| ids.contains(id));
+        let has_role = [&membership.voters, &membership.outgoing, &membership.learners]
+            .iter()
+            .any(|ids| ids.contains(id));
         check(has_role, || format!("member {id} is neither a voter nor a learner"))?;
-        check(*added_index <= of.index, || {
+        check(*added_index <= membership.index, || {
             format!("member {id} was added at {added_index}, later than this")
         })?;
-        let plain = |text: &str, most: usize| {
-            (1..=most).contains(&text.len()) && !text.chars().any(|char| char.is_control())
+        let plain = |text: &str, max_len: usize| {
+            (1..=max_len).contains(&text.len()) && !text.chars().any(|char| char.is_control())
         };
         check(plain(name, MAX_NAME_BYTES), || format!("the name of member {id} is empty, long or odd"))?;
         let mut urls = self.peer_urls.iter().chain(&self.client_urls);
@@ -286,7 +288,7 @@ fn check(holds: bool, what: impl FnOnce() -> String) -> Result<(), MembershipErr
 }
 
 /// Whether each id is above the one before it.
-fn rise(ids: &[NodeId]) -> bool {
+fn is_strictly_increasing(ids: &[NodeId]) -> bool {
     ids.is_sorted_by(|before, after| before < after)
 }
 
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn it_has_one_encoding() {
+    fn a_membership_has_one_canonical_encoding() {
         let membership = Membership::first(&members(&[7]));
         let json = r#"{"index":0,"feature_level":0,"voters":[7],"outgoing":[],"learners":[],"members":[{"id":7,"name":"n7","peer_urls":["http://n7:2380"],"client_urls":[],"incarnation":0,"added_index":0,"feature_level":0}]}"#;
         assert_eq!(membership.encode().unwrap(), json.as_bytes());
@@ -336,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_joint_one_survives_its_encoding_and_finds_its_members() {
+    fn a_joint_membership_round_trips_and_finds_its_members() {
         let membership = joint();
         membership.check().unwrap();
         assert_eq!(Membership::decode(&membership.encode().unwrap()), Ok(membership.clone()));
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_hold_is_said() {
+    fn each_violated_invariant_is_reported() {
         type Break = fn(&mut Membership);
         let broken: [(Break, &str); 13] = [
             (|it| it.voters.clear(), "no voters"),
@@ -362,11 +364,11 @@ mod tests {
             (|it| it.index = LogIndex::new(MAX_COUNTER), "no log reaches index"),
             (|it| it.members[2].client_urls = vec!["u".repeat(MAX_URL_BYTES); 64], "it has 33525 bytes"),
         ];
-        for (break_it, said) in broken {
+        for (break_it, expected) in broken {
             let mut membership = joint();
             break_it(&mut membership);
             let error = membership.check().unwrap_err().to_string();
-            assert!(error.contains(said), "{error:?} does not say {said:?}");
+            assert!(error.contains(expected), "{error:?} does not say {expected:?}");
             membership.encode().unwrap_err();
             let json = serde_json::to_vec(&membership).unwrap();
             Membership::decode(&json).unwrap_err();

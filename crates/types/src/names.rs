@@ -15,7 +15,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
 }
 
 /// Reads a URL at which others reach a node.
-pub fn advertised(text: &str) -> Result<HttpUrl, String> {
+pub fn parse_advertised_url(text: &str) -> Result<HttpUrl, String> {
     let url = HttpUrl::parse(text)?;
     if url.is_unspecified() {
         return Err(format!(
@@ -32,23 +32,24 @@ pub const MAX_PEER_URLS: usize = 4;
 ///
 /// # Errors
 /// A message that says what is wrong.
-pub fn check_peer_urls(of: &str, urls: &[String]) -> Result<Vec<String>, String> {
+pub fn check_peer_urls(member: &str, urls: &[String]) -> Result<Vec<String>, String> {
     if urls.is_empty() {
-        let message =
-            format!("{of} has no peer URL: give one at which the other members reach it, http://HOST:PORT");
+        let message = format!(
+            "{member} has no peer URL: give one at which the other members reach it, http://HOST:PORT"
+        );
         return Err(message);
     }
     if urls.len() > MAX_PEER_URLS {
-        let message = format!("{of} has {} peer URLs, the limit is {MAX_PEER_URLS}", urls.len());
+        let message = format!("{member} has {} peer URLs, the limit is {MAX_PEER_URLS}", urls.len());
         return Err(message);
     }
-    let mut spelled: Vec<String> = Vec::new();
+    let mut normalized: Vec<String> = Vec::new();
     for url in urls {
-        let url = advertised(url)?.to_string();
-        if spelled.contains(&url) {
-            return Err(format!("{url} is given twice for {of}"));
+        let url = parse_advertised_url(url)?.to_string();
+        if normalized.contains(&url) {
+            return Err(format!("{url} is given twice for {member}"));
         }
-        spelled.push(url);
+        normalized.push(url);
     }
-    Ok(spelled)
+    Ok(normalized)
 }

@@ -41,7 +41,7 @@ pub fn digest(token: &str) -> Result<String, &'static str> {
 }
 
 /// Whether the SHA-256 of a token can begin like this.
-pub fn begins_digest(text: &str) -> bool {
+pub fn is_digest_prefix(text: &str) -> bool {
     text.len() <= DIGEST_CHARS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_known_by_its_hash_and_a_part_of_it_is_none() {
+    fn tokens_have_distinct_digests_and_a_truncated_token_is_rejected() {
         let (one, other) = (new(), new());
         assert_ne!(one, other);
         let known = digest(&one).unwrap();
-        assert!(begins_digest(&known) && known.len() == DIGEST_CHARS && Ok(known) != digest(&other));
+        assert!(is_digest_prefix(&known) && known.len() == DIGEST_CHARS && Ok(known) != digest(&other));
         assert!(digest(&one[..40]).unwrap_err().contains("was it cut"));
         assert!(digest("secret").is_err());
     }

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use lograft_storage::database::BackupStamp;
 use lograft_storage::inspect::Problem;
+use lograft_storage::snapshot::BackupStamp;
 use serde_json::{Value, json};
 
 use crate::cli::args::Format;
@@ -31,9 +31,9 @@ pub(super) fn snapshot(format: Format, answer: v1::SnapshotResponse) -> String {
 /// A backup that was taken.
 pub(super) fn backup(format: Format, path: &Path, facts: &FileFacts) -> String {
     match format {
-        Format::Simple => format!("{}: {}\n", shown(path), words(facts)),
+        Format::Simple => format!("{}: {}\n", shown(path), summary(facts)),
         Format::Json => line(&file_document(path, facts)),
-        Format::Table => parts_table(&[part("file", path, Ok(words(facts)))]),
+        Format::Table => parts_table(&[part("file", path, Ok(summary(facts)))]),
     }
 }
 
@@ -93,32 +93,32 @@ struct Part {
     kind: &'static str,
     path: String,
     state: &'static str,
-    words: String,
+    details: String,
 }
 
 fn part(kind: &'static str, path: &Path, result: Result<String, String>) -> Part {
-    let (state, words) = match result {
-        Ok(words) => ("whole", words),
-        Err(words) => ("DAMAGED", words),
+    let (state, details) = match result {
+        Ok(details) => ("whole", details),
+        Err(details) => ("DAMAGED", details),
     };
-    Part { kind, path: shown(path), state, words }
+    Part { kind, path: shown(path), state, details }
 }
 
 impl Part {
     fn line(&self) -> String {
-        let Self { kind, path, state, words } = self;
-        format!("{path}: {kind}, {state}: {words}\n")
+        let Self { kind, path, state, details } = self;
+        format!("{path}: {kind}, {state}: {details}\n")
     }
 }
 
 fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
-    let of_file = |file: &FileFindings| {
-        let result = file.result.as_ref().map(words).map_err(|error| visible(&error.to_string(), ""));
+    let render_file = |file: &FileFindings| {
+        let result = file.result.as_ref().map(summary).map_err(|error| visible(&error.to_string(), ""));
         let part = part("database file", &file.path, result);
         if file.is_newer() { Part { state: "NEWER", ..part } } else { part }
     };
-    let mut parts: Vec<Part> = findings.files.iter().map(of_file).collect();
-    parts.extend(findings.log.as_ref().map(|log| part("log", path, log_words(log))));
+    let mut parts: Vec<Part> = findings.files.iter().map(render_file).collect();
+    parts.extend(findings.log.as_ref().map(|log| part("log", path, log_summary(log))));
     parts.extend(
         findings.refusal.as_ref().map(|error| Part {
             state: "REFUSED",
@@ -129,11 +129,11 @@ fn parts(path: &Path, findings: &Findings) -> Vec<Part> {
 }
 
 fn parts_table(parts: &[Part]) -> String {
-    let rows = parts.iter().map(|Part { kind, path, state, words }| [path, *kind, *state, words]);
+    let rows = parts.iter().map(|Part { kind, path, state, details }| [path, *kind, *state, details]);
     table(&["PATH", "WHAT", "STATE", "FOUND"], rows)
 }
 
-fn words(facts: &FileFacts) -> String {
+fn summary(facts: &FileFacts) -> String {
     let header = &facts.header;
     format!(
         "index {}, revision {}, keys {}, bytes {}, cluster {}{}",
@@ -162,7 +162,7 @@ fn with_origin(stamp: Option<&BackupStamp>, mut document: Value) -> Value {
     document
 }
 
-fn log_words(log: &LogFindings) -> Result<String, String> {
+fn log_summary(log: &LogFindings) -> Result<String, String> {
     let entries = match log.entries.range {
         Some((first, last)) => format!("entries {first} to {}", last.index),
         None => "no entries".to_owned(),
@@ -171,20 +171,20 @@ fn log_words(log: &LogFindings) -> Result<String, String> {
         None => Ok(entries),
         Some(torn @ Problem::Torn(_)) => Ok(format!("{entries}; {torn}")),
         Some(Problem::NoLog(_)) => Ok("it was not begun yet".to_owned()),
-        Some(problem @ Problem::Damaged(_)) => Err(problem.to_string()),
+        Some(problem @ Problem::Corrupt(_)) => Err(problem.to_string()),
     }
 }
 
 fn document(path: &Path, findings: &Findings) -> Value {
-    let of_file = |file: &FileFindings| match &file.result {
+    let render_file = |file: &FileFindings| match &file.result {
         Ok(facts) => file_document(&file.path, facts),
         Err(error) => json!({"file": file.path.display().to_string(), "error": error.to_string()}),
     };
-    let (_, damaged) = findings.count();
+    let (_, corrupt) = findings.count();
     let mut document = json!({
         "path": path.display().to_string(),
-        "whole": damaged == 0,
-        "files": findings.files.iter().map(of_file).collect::<Vec<_>>(),
+        "whole": corrupt == 0,
+        "files": findings.files.iter().map(render_file).collect::<Vec<_>>(),
     });
     if let Some(meta) = &findings.meta {
         document["name"] = json!(meta.name);
@@ -210,7 +210,7 @@ fn log_document(log: &LogFindings) -> Value {
     match &log.problem {
         None | Some(Problem::NoLog(_)) => {}
         Some(torn @ Problem::Torn(_)) => document["torn"] = json!(torn.to_string()),
-        Some(problem @ Problem::Damaged(_)) => document["error"] = json!(problem.to_string()),
+        Some(problem @ Problem::Corrupt(_)) => document["error"] = json!(problem.to_string()),
     }
     document
 }

@@ -78,14 +78,14 @@ impl Row<'_> {
     /// The quantiles and their latencies in words; "-" if nothing succeeded.
     fn latencies(&self) -> [(&'static str, String); 5] {
         let latencies = self.tally.latencies();
-        let words =
+        let format_us =
             |us: Option<u64>| us.map_or("-".to_owned(), |us| format!("{:.2?}", Duration::from_micros(us)));
         [
-            ("p50", words(latencies.map(|at| at.p50))),
-            ("p90", words(latencies.map(|at| at.p90))),
-            ("p99", words(latencies.map(|at| at.p99))),
-            ("p99.9", words(latencies.map(|at| at.p99_9))),
-            ("max", words(latencies.map(|at| at.max))),
+            ("p50", format_us(latencies.map(|at| at.p50))),
+            ("p90", format_us(latencies.map(|at| at.p90))),
+            ("p99", format_us(latencies.map(|at| at.p99))),
+            ("p99.9", format_us(latencies.map(|at| at.p99_9))),
+            ("max", format_us(latencies.map(|at| at.max))),
         ]
     }
 

@@ -19,11 +19,11 @@ use super::super::exit::Code;
 use super::plan::{Plan, last_lines};
 
 /// How long a node may take to stop in order.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node that ran this long counts as healthy: if it dies later, its restarts begin again with the shortest pause.
-const WELL_AFTER: Duration = Duration::from_secs(60);
+const HEALTHY_AFTER: Duration = Duration::from_secs(60);
 /// The longest pause between two starts of a node that dies again and again.
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const MAX_RESTART_DELAY: Duration = Duration::from_secs(60);
 
 /// What happens in a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,11 +40,11 @@ pub(super) enum Event {
         again_in: Option<Duration>,
     },
     /// A node was removed from the cluster, or its data directory is an older copy: it stays down.
-    GoneForGood { node: usize },
+    PermanentlyRemoved { node: usize },
     /// The data directory of a node that should run is missing.
     Missing { node: usize },
     /// Something worth a line.
-    News(String),
+    Observed(String),
     /// Every node serves linearizable reads.
     Ready,
 }
@@ -55,13 +55,13 @@ pub(super) enum Stop {
     /// Not at all.
     No,
     /// With a SIGTERM and time to stop in order.
-    InOrder,
+    Graceful,
     /// Now.
-    AtOnce,
+    Immediate,
 }
 
 /// Keeps one node running.
-pub(super) struct Keeper {
+pub(super) struct NodeSupervisor {
     pub(super) plan: Arc<Plan>,
     pub(super) node: usize,
     pub(super) executable: PathBuf,
@@ -72,7 +72,7 @@ pub(super) struct Keeper {
     pub(super) stop: watch::Receiver<Stop>,
 }
 
-impl Keeper {
+impl NodeSupervisor {
     /// Starts the node and, if wanted, restarts it whenever it dies, until everything stops.
     pub(super) async fn run(mut self) {
         let mut again = false;
@@ -88,16 +88,19 @@ impl Keeper {
                     // `wait` closes the child's stdin, which would tell the node that its parent is gone. So keep it
                     // open here.
                     let _alive = child.stdin.take();
-                    self.tell(Event::Started { node: self.node, pid, again }).await;
+                    self.report(Event::Started { node: self.node, pid, again }).await;
                     let ended = tokio::select! {
                         ended = child.wait() => Some(ended),
                         _ = self.stop.wait_for(|stop| *stop > Stop::No) => None,
                     };
                     let Some(ended) = ended else { return self.end(child).await };
-                    if ended.as_ref().is_ok_and(|status| status.code() == Some(Code::GoneForGood as i32)) {
-                        return self.tell(Event::GoneForGood { node: self.node }).await;
+                    if ended
+                        .as_ref()
+                        .is_ok_and(|status| status.code() == Some(Code::PermanentlyRemoved as i32))
+                    {
+                        return self.report(Event::PermanentlyRemoved { node: self.node }).await;
                     }
-                    if started.elapsed() >= WELL_AFTER {
+                    if started.elapsed() >= HEALTHY_AFTER {
                         pause = self.restart_after;
                     }
                     self.died(ended, log_start, pause)
@@ -110,24 +113,24 @@ impl Keeper {
                     again_in: pause,
                 },
             };
-            self.tell(died).await;
+            self.report(died).await;
             let Some(down) = pause else { return };
             if !self.sleep(down).await {
                 return;
             }
             again = true;
-            pause = Some((down * 2).min(LONGEST_PAUSE));
+            pause = Some((down * 2).min(MAX_RESTART_DELAY));
         }
     }
 
     /// Waits until the node's data directory exists; false if the node must not run any more. The directory was made
     /// before the first start: a node without it would have forgotten its promises.
     async fn has_directory(&mut self) -> bool {
-        let mut told = false;
-        while !Directory::is_founded(&self.plan.nodes[self.node].data_dir) {
-            if !told {
-                self.tell(Event::Missing { node: self.node }).await;
-                told = true;
+        let mut reported = false;
+        while !Directory::is_initialized(&self.plan.nodes[self.node].data_dir) {
+            if !reported {
+                self.report(Event::Missing { node: self.node }).await;
+                reported = true;
             }
             let Some(pause) = self.restart_after else { return false };
             if !self.sleep(pause).await {
@@ -185,15 +188,15 @@ impl Keeper {
         if asked {
             tokio::select! {
                 _ = child.wait() => return,
-                () = time::sleep(STOP_WITHIN) => {}
-                _ = self.stop.wait_for(|stop| *stop == Stop::AtOnce) => {}
+                () = time::sleep(STOP_TIMEOUT) => {}
+                _ = self.stop.wait_for(|stop| *stop == Stop::Immediate) => {}
             }
         }
         // If this fails, the process is gone already.
         let _ = child.kill().await;
     }
 
-    async fn tell(&self, event: Event) {
+    async fn report(&self, event: Event) {
         // Once everything stops, nobody receives events.
         let _ = self.events.send(event).await;
     }

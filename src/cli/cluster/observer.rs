@@ -16,17 +16,17 @@ use super::child::Event;
 use super::plan::Plan;
 
 /// How often the nodes are polled.
-const EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Polls the nodes forever and reports what has changed.
 pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
     let clients: Vec<Client> =
         plan.nodes.iter().filter_map(|node| client(plan.endpoint(node), plan.client_tls())).collect();
-    let mut news = EventReporter::new(plan.nodes.iter().map(|node| node.name.clone()).collect());
+    let mut reporter = EventReporter::new(plan.nodes.iter().map(|node| node.name.clone()).collect());
     let mut ready = false;
-    let mut interval = time::interval(EVERY);
+    let mut interval = time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
@@ -36,13 +36,13 @@ pub(super) async fn observe(plan: Arc<Plan>, events: mpsc::Sender<Event>) {
         if !needs_token {
             let seen: Vec<Option<Observation>> =
                 statuses.into_iter().map(|status| status.ok().map(Observation::from)).collect();
-            for line in news.observe(&seen) {
-                if events.send(Event::News(line)).await.is_err() {
+            for line in reporter.observe(&seen) {
+                if events.send(Event::Observed(line)).await.is_err() {
                     return;
                 }
             }
         }
-        if !ready && (needs_token || news.has_leader()) && all_serve(&clients).await {
+        if !ready && (needs_token || reporter.has_leader()) && all_serve(&clients).await {
             ready = true;
             if events.send(Event::Ready).await.is_err() {
                 return;
@@ -55,8 +55,8 @@ fn client(endpoint: String, tls: TlsFiles) -> Option<Client> {
     let options = Options {
         endpoints: vec![endpoint],
         tls,
-        dial_timeout: PATIENCE,
-        command_timeout: PATIENCE,
+        dial_timeout: TIMEOUT,
+        command_timeout: TIMEOUT,
         ..Options::default()
     };
     Client::new(&options).ok()

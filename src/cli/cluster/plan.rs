@@ -8,9 +8,9 @@ use clap::Parser;
 use super::super::exit::one_line;
 use super::super::output::quoted;
 use super::super::serve;
-use super::founding::other_cluster;
-use crate::cli::authority::{self, ADMIN, Authority, Pair};
-use crate::cli::command_line::{Cli, ClusterArgs, Verb};
+use super::bootstrap::other_cluster;
+use crate::cli::ca::{self, ADMIN, CertificateAuthority, Pair};
+use crate::cli::command_line::{Cli, CliCommand, ClusterArgs};
 use lograft_client::TlsFiles;
 use lograft_config::ServerConfig;
 use lograft_storage::Directory;
@@ -67,8 +67,11 @@ impl Plan {
             })
             .collect::<Option<_>>();
         let nodes = nodes.ok_or_else(|| {
-            let most = u16::MAX - 2 * args.nodes + 1;
-            format!("--base-client-port: {} nodes need ports up to 65535: give at most {most}", args.nodes)
+            let max_base_port = u16::MAX - 2 * args.nodes + 1;
+            format!(
+                "--base-client-port: {} nodes need ports up to 65535: give at most {max_base_port}",
+                args.nodes
+            )
         })?;
         let (dir, serve_flags) = (args.data_dir.clone(), args.serve_flags.clone());
         Ok(Self { nodes, dir, tls: args.tls, serve_flags })
@@ -94,7 +97,7 @@ impl Plan {
             return TlsFiles::default();
         }
         let Pair { cert, key } = Pair::at(&self.certificates(), ADMIN);
-        let cacert = Authority::files(&self.certificates()).cert;
+        let cacert = CertificateAuthority::files(&self.certificates()).cert;
         TlsFiles { cacert: Some(cacert), cert: Some(cert), key: Some(key) }
     }
 
@@ -104,7 +107,7 @@ impl Plan {
     /// Which file cannot be written, or used.
     pub(super) fn certify(&self) -> Result<(), String> {
         let names = self.nodes.iter().map(|node| node.name.as_str());
-        if self.tls { authority::provide(&self.certificates(), names, &[]) } else { Ok(()) }
+        if self.tls { ca::provide(&self.certificates(), names, &[]) } else { Ok(()) }
     }
 
     /// Where the nodes' logs are, for people.
@@ -115,7 +118,7 @@ impl Plan {
 
     /// The arguments that a node is started with: its directory was made before, and with an empty one it founds nothing.
     pub(super) fn arguments(&self, node: usize) -> Vec<String> {
-        let mut arguments = self.founding_arguments(node);
+        let mut arguments = self.bootstrap_arguments(node);
         arguments.extend(["--initial-cluster-state".to_owned(), "existing".to_owned()]);
         arguments
     }
@@ -125,14 +128,14 @@ impl Plan {
     /// # Errors
     /// What is wrong with the flags for the nodes, the environment or the configuration file.
     pub(super) fn config(&self, node: usize) -> Result<ServerConfig, String> {
-        let arguments = std::iter::once("lograft".to_owned()).chain(self.founding_arguments(node));
+        let arguments = std::iter::once("lograft".to_owned()).chain(self.bootstrap_arguments(node));
         let cli = Cli::try_parse_from(arguments).map_err(|error| one_line(&error.render().to_string()))?;
-        let Verb::Serve(args) = cli.verb else { unreachable!("the arguments begin with serve") };
+        let CliCommand::Serve(args) = cli.subcommand else { unreachable!("the arguments begin with serve") };
         let layers = serve::layers(&args.flags).map_err(|failure| failure.message)?;
         ServerConfig::from_layers(&layers).map_err(|error| error.to_string())
     }
 
-    fn founding_arguments(&self, node: usize) -> Vec<String> {
+    fn bootstrap_arguments(&self, node: usize) -> Vec<String> {
         let NodePlan { name, data_dir, .. } = &self.nodes[node];
         let members: Vec<String> =
             self.nodes.iter().map(|node| format!("{}={}", node.name, self.url(&node.peer()))).collect();
@@ -148,15 +151,15 @@ impl Plan {
             arguments.extend([flag.to_owned(), value]);
         }
         if self.tls {
-            let (own, authority) =
-                (Pair::at(&self.certificates(), name), Authority::files(&self.certificates()));
+            let (own, ca) =
+                (Pair::at(&self.certificates(), name), CertificateAuthority::files(&self.certificates()));
             for (flag, file) in [
                 ("--cert-file", &own.cert),
                 ("--key-file", &own.key),
-                ("--trusted-ca-file", &authority.cert),
+                ("--trusted-ca-file", &ca.cert),
                 ("--peer-cert-file", &own.cert),
                 ("--peer-key-file", &own.key),
-                ("--peer-trusted-ca-file", &authority.cert),
+                ("--peer-trusted-ca-file", &ca.cert),
             ] {
                 arguments.extend([flag.to_owned(), file.display().to_string()]);
             }
@@ -271,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn three_nodes_use_the_ports_that_everybody_knows() {
+    fn three_nodes_use_the_well_known_ports() {
         let plan = plan(3, None).unwrap();
         let ports: Vec<_> = plan.nodes.iter().map(|node| (node.client_port, node.peer_port)).collect();
         assert_eq!(ports, [(2379, 2380), (22379, 22380), (32379, 32380)]);
@@ -295,19 +298,19 @@ mod tests {
         for node in 0..3 {
             let arguments = [vec!["lograft".to_owned()], plan.arguments(node)].concat();
             let cli = Cli::try_parse_from(arguments).unwrap();
-            let Verb::Serve(serve) = cli.verb else { panic!("a serve") };
+            let CliCommand::Serve(serve) = cli.subcommand else { panic!("a serve") };
             let layers = lograft_config::Layers::load(&serve.flags, &|_| None).unwrap();
             let config = ServerConfig::from_layers(&layers).unwrap();
             assert_eq!(config.name, plan.nodes[node].name);
-            assert!(!config.may_found(), "an empty directory founds nothing");
-            assert_eq!(plan.config(node).unwrap().found(0).unwrap().members.len(), 3);
+            assert!(!config.may_bootstrap(), "an empty directory founds nothing");
+            assert_eq!(plan.config(node).unwrap().bootstrap_identity(0).unwrap().members.len(), 3);
         }
         assert!(plan.command_line(0).contains("--data-dir 'd d/n1.lograft'"));
     }
 
     #[test]
     fn a_directory_of_a_cluster_with_other_nodes_or_ports_is_named() {
-        use lograft_storage::{FORMAT_VERSION, Meta, Standing};
+        use lograft_storage::{FORMAT_VERSION, MemberState, Meta};
         let dir = tempfile::tempdir().unwrap();
         let plan = |nodes, base| plan_in(dir.path(), nodes, base).unwrap();
         let three = plan(3, None);
@@ -323,12 +326,12 @@ mod tests {
             node_id: NodeId::new(22_379),
             name: "n2".to_owned(),
             incarnation: 7,
-            standing: Standing::Member,
+            member_state: MemberState::Member,
             added_index: lograft_types::LogIndex::ZERO,
             members: three.nodes.iter().map(member).collect(),
-            founders: Vec::new(),
+            initial_members: Vec::new(),
             has_log: false,
-            founded_alone_s: None,
+            bootstrapped_alone_s: None,
             replaces: None,
             peer_url: None,
             reached_at: None,
@@ -359,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_lines_of_a_log_are_those_of_this_life() {
+    fn the_last_lines_of_a_log_come_from_the_current_run() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("n1.log");
         let before = "an earlier life\n";

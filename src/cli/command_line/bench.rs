@@ -141,11 +141,11 @@ impl BenchArgs {
         if self.zipf_exponent.is_some() && self.distribution != Shape::Zipf {
             return wrong("--zipf-exponent needs --distribution zipf".to_owned());
         }
-        let (key_bytes, least) = (self.key_bytes as usize, Plan::least_key_bytes(keys.max(fill)));
-        if key_bytes < least {
+        let (key_bytes, min_bytes) = (self.key_bytes as usize, Plan::min_key_bytes(keys.max(fill)));
+        if key_bytes < min_bytes {
             let keys = keys.max(fill);
             return wrong(format!(
-                "--key-bytes {key_bytes} is too short to number {keys} keys: write {least}"
+                "--key-bytes {key_bytes} is too short to number {keys} keys: write {min_bytes}"
             ));
         }
         Ok(Plan {

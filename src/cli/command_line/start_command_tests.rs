@@ -2,11 +2,11 @@
 
 use clap::Parser;
 
-use crate::cli::member::{Place, start_command};
+use crate::cli::member::{AddKind, start_command};
 use crate::cli::output::quoted;
 use lograft_client::v1;
 
-use super::{Cli, Verb};
+use super::{Cli, CliCommand};
 use lograft_config::{Layers, ServerConfig};
 
 fn member(name: &str, peer_url: &str) -> v1::Member {
@@ -14,12 +14,12 @@ fn member(name: &str, peer_url: &str) -> v1::Member {
 }
 
 fn command(members: &[v1::Member], name: &str) -> Vec<String> {
-    let words = start_command(members, name, Place::Free).unwrap();
+    let words = start_command(members, name, AddKind::New).unwrap();
     let cli = Cli::try_parse_from(&words).unwrap();
-    let Verb::Serve(args) = cli.verb else { panic!("it does not serve: {words:?}") };
+    let CliCommand::Serve(args) = cli.subcommand else { panic!("it does not serve: {words:?}") };
     let layers = Layers::merge(&args.flags, &|_| None, None).unwrap();
     let config = ServerConfig::from_layers(&layers).unwrap();
-    assert!(!config.may_found(), "it only joins: {words:?}");
+    assert!(!config.may_bootstrap(), "it only joins: {words:?}");
     words
 }
 
@@ -45,7 +45,7 @@ fn it_is_accepted_and_names_all_members_that_stay() {
 #[test]
 fn a_replacement_does_not_begin_in_the_directory_of_the_old_member() {
     let members = [v1::Member { added_index: 7, ..member("n1", "http://n1:2380") }];
-    let words = start_command(&members, "n1", Place::OfAnother).unwrap().join(" ");
+    let words = start_command(&members, "n1", AddKind::Replacement).unwrap().join(" ");
     assert!(words.contains("--data-dir n1-7.lograft "), "{words}");
 }
 
@@ -63,7 +63,7 @@ fn it_listens_everywhere_where_a_name_is_advertised() {
 }
 
 #[test]
-fn its_port_for_clients_is_that_of_nobody_else() {
+fn its_client_port_is_not_used_by_another_member() {
     let first = v1::Member {
         client_urls: vec!["http://127.0.0.1:2379".to_owned()],
         ..member("n1", "http://127.0.0.1:2380")
@@ -75,8 +75,8 @@ fn its_port_for_clients_is_that_of_nobody_else() {
         ("http://127.0.0.1:1", "http://127.0.0.1:2"),
     ] {
         let words = command(&[first.clone(), member("n2", peer)], "n2");
-        let place = words.iter().position(|word| word == "--advertise-client-urls").unwrap();
-        assert_eq!(words[place + 1], client);
+        let index = words.iter().position(|word| word == "--advertise-client-urls").unwrap();
+        assert_eq!(words[index + 1], client);
     }
     assert_eq!(quoted("http://[::1]:2380"), "'http://[::1]:2380'");
 }

@@ -92,7 +92,7 @@ fn every_line_is_json_whatever_the_payload_is() {
 }
 
 #[test]
-fn records_show_terms_votes_and_places() {
+fn records_show_terms_votes_and_offsets() {
     let mut state = record(RecordKind::HardState, 0, 4, "");
     state.hard_state = Some(HardState { term: Term::new(4), vote: Some(NodeId::new(0xa)) });
     let records = [state, record(RecordKind::SyncMarker, 0, 0, ""), set(1, 4)];

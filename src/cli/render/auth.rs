@@ -97,15 +97,16 @@ fn user_table(auth: &v1::ShowAuthResponse) -> String {
 
 fn role_table(auth: &v1::ShowAuthResponse) -> String {
     let rows = auth.roles.iter().map(|role| {
-        let prefixes = |has: fn(&v1::KeyRight) -> bool| {
-            let prefix = |right: &v1::KeyRight| match (&*right.prefix, &*right.prefix_bytes) {
-                ("", b"") => "all keys".to_owned(),
-                ("", bytes) => cell(bytes),
-                (text, _) => cell(text.as_bytes()),
-            };
-            role.keys.iter().filter(|right| has(right)).map(prefix).collect::<Vec<_>>().join(", ")
+        let prefixes = |has: fn(&v1::KeyPermission) -> bool| {
+            let prefix =
+                |permission: &v1::KeyPermission| match (&*permission.prefix, &*permission.prefix_bytes) {
+                    ("", b"") => "all keys".to_owned(),
+                    ("", bytes) => cell(bytes),
+                    (text, _) => cell(text.as_bytes()),
+                };
+            role.keys.iter().filter(|permission| has(permission)).map(prefix).collect::<Vec<_>>().join(", ")
         };
-        let (read, write) = (prefixes(|right| right.read), prefixes(|right| right.write));
+        let (read, write) = (prefixes(|permission| permission.read), prefixes(|permission| permission.write));
         let switches = [
             (role.operator, "operator"),
             (role.observer, "observer"),
@@ -120,12 +121,12 @@ fn role_table(auth: &v1::ShowAuthResponse) -> String {
 
 /// How much of its quota a role uses: `12 of 1000 keys`.
 fn used(role: &v1::Role) -> String {
-    let parts = |of: &Option<v1::Resources>| {
-        let v1::Resources { keys, bytes, leases, watches } = of.unwrap_or_default();
+    let parts = |resources: &Option<v1::Resources>| {
+        let v1::Resources { keys, bytes, leases, watches } = resources.unwrap_or_default();
         [keys, bytes, leases, watches]
     };
     let names = ["keys", "bytes", "leases", "watches"];
     let parts = parts(&role.used).into_iter().zip(parts(&role.quota)).zip(names);
-    let parts = parts.filter(|((_, most), _)| *most > 0);
-    parts.map(|((used, most), name)| format!("{used} of {most} {name}")).collect::<Vec<_>>().join(", ")
+    let parts = parts.filter(|((_, limit), _)| *limit > 0);
+    parts.map(|((used, limit), name)| format!("{used} of {limit} {name}")).collect::<Vec<_>>().join(", ")
 }

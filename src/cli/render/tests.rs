@@ -104,7 +104,7 @@ fn a_table_survives_control_characters() {
 }
 
 #[test]
-fn a_status_names_the_leader_and_tells_who_did_not_answer() {
+fn a_status_names_the_leader_and_the_unreachable_endpoints() {
     let answer = v1::StatusResponse {
         header: header_3(),
         name: "n1".to_owned(),
@@ -125,7 +125,7 @@ fn a_status_names_the_leader_and_tells_who_did_not_answer() {
 }
 
 #[test]
-fn a_table_of_status_keeps_a_node_that_is_down_and_tells_of_a_full_disk() {
+fn a_status_table_shows_a_down_node_and_a_full_disk() {
     let member = v1::Member {
         name: "n2".to_owned(),
         client_urls: vec!["http://b:2".to_owned()],
@@ -142,16 +142,21 @@ fn a_table_of_status_keeps_a_node_that_is_down_and_tells_of_a_full_disk() {
 }
 
 #[test]
-fn a_status_tells_of_a_member_that_has_lost_data() {
-    let member = |id, losses| v1::Member { id, name: format!("n{id}"), losses, ..Default::default() };
+fn a_status_reports_a_member_that_has_lost_data() {
+    let member = |id, data_loss_count| v1::Member {
+        id,
+        name: format!("n{id}"),
+        data_loss_count,
+        ..Default::default()
+    };
     let header = |node_id| Some(v1::Header { node_id, ..Default::default() });
     let leader = v1::StatusResponse {
         header: header(1),
         members: vec![member(1, 0), member(2, 3)],
         ..Default::default()
     };
-    let forgetful = v1::StatusResponse { header: header(2), ..Default::default() };
-    let answers = [("a:1".to_owned(), Ok(leader)), ("b:2".to_owned(), Ok(forgetful))];
+    let with_data_loss = v1::StatusResponse { header: header(2), ..Default::default() };
+    let answers = [("a:1".to_owned(), Ok(leader)), ("b:2".to_owned(), Ok(with_data_loss))];
     let lines = status(Format::Simple, &answers);
     assert_eq!(lines.matches("HAS LOST DATA").count(), 1);
     assert!(lines.lines().next().is_some_and(|line| line.ends_with(", n2 HAS LOST DATA")), "{lines}");

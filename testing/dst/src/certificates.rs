@@ -32,7 +32,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tonic::transport::Endpoint;
 
 use crate::cluster::Cluster;
-use crate::lives::ledger::Ledger;
+use crate::lifecycle::ledger::Ledger;
 use crate::{Violation, get_request, locked, require, sleep_ms};
 
 /// The authorities that everybody trusts.
@@ -40,12 +40,12 @@ const TRUSTED: &str = "ca.crt";
 /// How long faults strike between two steps. Nodes look at their files every second.
 const STEP: Duration = Duration::from_secs(4);
 /// A connection ends within this time after its proof: nodes notice that within three seconds, and give it ten more.
-const FAREWELL: Duration = Duration::from_secs(15);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
         let mut params = params(name, Vec::new(), YEAR);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -133,7 +133,7 @@ fn speaks_for_n2(cluster: &mut Cluster, name: &str) -> Result<bool, Violation> {
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let config = config
         .expect("the provider has them")
-        .with_root_certificates(tls::authorities(Path::new(TRUSTED)).expect(written));
+        .with_root_certificates(tls::load_ca_roots(Path::new(TRUSTED)).expect(written));
     let cert = tls::certificates(Path::new(&format!("{name}.crt"))).expect(written);
     let key = tls::private_key(Path::new(&format!("{name}.key"))).expect(written);
     let connector = TlsConnector::from(Arc::new(config.with_client_auth_cert(cert, key).expect(written)));
@@ -168,7 +168,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         .expect("a directory can be made");
     std::env::set_current_dir(directory.path()).expect("it was just made");
     cluster.simulation.expect_ciphers();
-    let (old, new) = (Authority::new("old"), Authority::new("new"));
+    let (old, new) = (TestCa::new("old"), TestCa::new("new"));
     write(TRUSTED, &old.0.pem());
     cluster.tls = Some(old.issue("admin", Vec::new(), YEAR));
     let nodes: Vec<_> = (0..3).map(|_| cluster.add_node()).collect();
@@ -199,9 +199,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     linger(cluster, chance.pick(&nodes), new.issue("expiring", Vec::new(), STEP), &served[1]);
     let times_served = || served.each_ref().map(|times| *locked(times));
     cluster.run_for(STEP / 2)?;
-    let successor = chance.percent(50).then(|| Authority::new("next").0.pem());
+    let successor = chance.percent(50).then(|| TestCa::new("next").0.pem());
     write(TRUSTED, &(new.0.pem() + &successor.unwrap_or_default()));
-    cluster.run_for(STEP / 2 + FAREWELL)?;
+    cluster.run_for(STEP / 2 + DISCONNECT_TIMEOUT)?;
     let before = times_served();
     require!(!before.contains(&0), "a good certificate was not served: {before:?}");
     cluster.run_for(STEP / 2)?;

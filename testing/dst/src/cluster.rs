@@ -24,11 +24,11 @@ use crate::trace::Trace;
 use crate::{RECOVERY, Verdict, Violation, get_request, locked, require, retry};
 
 /// How often the status of each node is looked at.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a node that has failed is started again, in milliseconds.
 const RESTART_MS: u64 = 2_000;
 /// Deletions are forgotten so soon that watches start over.
-pub const DELETIONS_AGE_MS: u64 = 2_000;
+pub const TOMBSTONE_AGE_MS: u64 = 2_000;
 /// What a disk says to whoever uses it after its power has failed.
 pub const DISK_STOPPED: &str = "disk has stopped";
 /// The ports of each node.
@@ -193,7 +193,7 @@ async fn look(node: NodeHandle, feature_level: u32, seen: Arc<Mutex<Seen>>) {
             locked(&seen).verdict.violate(what);
         }
         locked(&seen).note(status);
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -209,7 +209,7 @@ impl Cluster {
             max_segment_bytes: 128 << 10,
             snapshot_count: 40,
             min_snapshot_bytes: 2 << 10,
-            deletions_age_ms: DELETIONS_AGE_MS,
+            tombstone_retention_ms: TOMBSTONE_AGE_MS,
             long_entry_keys: chance.pick(&[2, 5_000]),
             entry_cache_bytes: chance.pick(&[1 << 10, 1 << 20]),
             watch_window_bytes: chance.pick(&[4 << 10, 64 << 10, 8 << 20]),
@@ -316,7 +316,7 @@ impl Cluster {
     }
 
     /// Runs a client on a machine of its own.
-    pub fn spawn_apart(&mut self, task: impl Future<Output = ()> + Send + 'static) -> MachineId {
+    pub fn spawn_on_own_machine(&mut self, task: impl Future<Output = ()> + Send + 'static) -> MachineId {
         let number = u8::try_from(self.client_machines.len()).expect("there are few");
         let machine =
             self.simulation.add_machine(&format!("client{number}"), address(self.network, 2, number));

@@ -39,13 +39,13 @@ impl Disks {
     }
 
     /// The disk of this path.
-    pub(crate) fn of(&self, path: &Path) -> MemOs {
+    pub(crate) fn for_path(&self, path: &Path) -> MemOs {
         self.state().disks.entry(root(path)).or_default().clone()
     }
 
     /// What is left of this disk if its process ends now. Without power, any part of what was not flushed is lost.
     pub(crate) fn after_end(&self, path: &Path, has_power: bool) -> MemOs {
-        let disk = self.of(path);
+        let disk = self.for_path(path);
         if has_power { disk.kill() } else { disk.crash(self.state().chance.seed()) }
     }
 
@@ -132,61 +132,61 @@ impl Os for Disks {
     type Output = Slow<MemOutput>;
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.of(dir).list(dir)
+        self.for_path(dir).list(dir)
     }
 
     fn exists(&self, path: &Path) -> bool {
-        self.of(path).exists(path)
+        self.for_path(path).exists(path)
     }
 
     fn make_dir(&self, path: &Path) -> io::Result<()> {
-        self.of(path).make_dir(path)
+        self.for_path(path).make_dir(path)
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        self.of(path).remove_dir(path)
+        self.for_path(path).remove_dir(path)
     }
 
     fn lock_file(&self, path: &Path, for_writing: bool) -> io::Result<Lock> {
-        self.of(path).lock_file(path, for_writing)
+        self.for_path(path).lock_file(path, for_writing)
     }
 
     fn prepare(&self, path: &Path, header: &[u8], size_bytes: u64) -> io::Result<()> {
         self.wait_for_flush();
-        self.of(path).prepare(path, header, size_bytes)
+        self.for_path(path).prepare(path, header, size_bytes)
     }
 
     fn map(&self, path: &Path) -> io::Result<Self::Segment> {
-        Ok(self.slow(self.of(path).map(path)?))
+        Ok(self.slow(self.for_path(path).map(path)?))
     }
 
     fn create(&self, path: &Path) -> io::Result<Self::Output> {
-        Ok(self.slow(self.of(path).create(path)?))
+        Ok(self.slow(self.for_path(path).create(path)?))
     }
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        self.of(dir).free_bytes(dir)
+        self.for_path(dir).free_bytes(dir)
     }
 
     fn open(&self, path: &Path) -> io::Result<Self::File> {
-        Ok(self.slow(self.of(path).open(path)?))
+        Ok(self.slow(self.for_path(path).open(path)?))
     }
 
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.wait_for_flush();
-        self.of(path).write_file(path, bytes)
+        self.for_path(path).write_file(path, bytes)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.of(from).rename(from, to)
+        self.for_path(from).rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.of(path).remove(path)
+        self.for_path(path).remove(path)
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.wait_for_flush();
-        self.of(dir).sync_dir(dir)
+        self.for_path(dir).sync_dir(dir)
     }
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 /// How long it waits for a node: longer than the node waits for a leader.
-const PATIENCE: Duration = Duration::from_secs(6);
+const TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A response whose head has arrived.
 pub(crate) struct Response {
@@ -42,7 +42,7 @@ pub(crate) async fn send(endpoint: &str, request: &str, headers: &[String], body
 impl Response {
     async fn line(&mut self) -> Option<String> {
         let mut line = String::new();
-        timeout(PATIENCE, self.body.read_line(&mut line)).await.ok()?.ok()?;
+        timeout(TIMEOUT, self.body.read_line(&mut line)).await.ok()?.ok()?;
         Some(line.strip_suffix('\n')?.trim_end().to_owned())
     }
 
@@ -67,7 +67,7 @@ impl Response {
     /// The body; `None` if it broke off.
     pub(crate) async fn json(&mut self) -> Option<Value> {
         let mut body = Vec::new();
-        timeout(PATIENCE, self.body.read_to_end(&mut body)).await.ok()?.ok()?;
+        timeout(TIMEOUT, self.body.read_to_end(&mut body)).await.ok()?.ok()?;
         serde_json::from_slice(&body).ok()
     }
 }

@@ -37,9 +37,9 @@ impl Clock {
     }
 
     /// Does something by this clock.
-    pub(crate) fn scope<T>(self, act: impl FnOnce() -> T) -> T {
+    pub(crate) fn scope<T>(self, f: impl FnOnce() -> T) -> T {
         let before = CLOCK.replace(self);
-        let done = act();
+        let done = f();
         CLOCK.set(before);
         done
     }

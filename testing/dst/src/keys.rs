@@ -203,9 +203,9 @@ async fn delete_a_page(
 }
 
 /// A leader of five that has only one follower left takes a write from it, and stops. The write is committed later.
-fn stop_a_leader_in_doubt(cluster: &mut Cluster) -> Result<(), Violation> {
+fn stop_leader_with_uncommitted_write(cluster: &mut Cluster) -> Result<(), Violation> {
     let leader = cluster.until("somebody leads", Cluster::leader)?;
-    let [follower, others @ ..] = [1, 2, 3, 4].map(|place| (leader + place) % 5);
+    let [follower, others @ ..] = [1, 2, 3, 4].map(|index| (leader + index) % 5);
     others.iter().for_each(|node| cluster.kill(*node, true));
     let transport = Transport::Http(cluster.endpoint(follower), None);
     let write = cluster.spawn(async move { transport.send(&Operation::set("doubt"), "").await });
@@ -308,20 +308,20 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
             answer: Answer::stored(*mod_revision),
         });
     }
-    let history = History::of(&calls)?;
-    calls.iter().enumerate().try_for_each(|(position, call)| history.judge(position, call))?;
+    let history = History::from_calls(&calls)?;
+    calls.iter().enumerate().try_for_each(|(position, call)| history.verify(position, call))?;
     require!(
         found == history.keys_at(&("once/".to_owned().."once0".to_owned()), u64::MAX),
         "the keys that were written once differ from what their writers were told"
     );
-    watched.iter().try_for_each(|watched| watched.judge(&history))?;
+    watched.iter().try_for_each(|watched| watched.verify(&history))?;
     let mut transports =
         [Transport::Library(cluster.client(&nodes)), Transport::Http(cluster.endpoint(nodes[0]), None)];
     chance.shuffle(&mut transports);
     let page = delete_a_page(transports, cluster.client(&nodes), found, chance.pick(&[1, 10]));
     cluster.wait("a page of keys is deleted", page)??;
     match chance.below(4) {
-        _ if nodes.len() == 5 => stop_a_leader_in_doubt(cluster)?,
+        _ if nodes.len() == 5 => stop_leader_with_uncommitted_write(cluster)?,
         0 => watchers::leave_a_lonely_node(cluster)?,
         1 => watchers::wait_through_an_install(cluster)?,
         _ => {}

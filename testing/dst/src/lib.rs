@@ -9,13 +9,14 @@
 //! - `network`, `disk`, `threads`, `interpose`: what takes the place of the operating system
 //! - [`cluster`]: nodes as operators see them, and what must never be seen of them
 //! - [`faults`]: what happens to them
-//! - the workloads: [`lives`], [`keys`], [`locks`], [`rights`], [`certificates`], [`liveness`]
+//! - the workloads: [`lifecycle`], [`keys`], [`locks`], [`auth`], [`certificates`], [`liveness`]
 //! - [`play`]: one seed, and how one that fails is shortened
 //! - [`cost`]: a load without faults, whose instructions are counted
 //!
 //! Caveats: threads take turns only where they wait, so races between threads stay unseen; `scripts/schedules` looks for
 //! those. Computing takes no time, unless a machine is paused or slow.
 
+pub mod auth;
 pub mod certificates;
 pub mod cluster;
 pub mod cost;
@@ -24,12 +25,11 @@ pub mod faults;
 mod http;
 mod interpose;
 pub mod keys;
+pub mod lifecycle;
 pub mod liveness;
-pub mod lives;
 pub mod locks;
 pub mod network;
 pub mod play;
-pub mod rights;
 pub mod simulation;
 mod threads;
 pub mod trace;
@@ -124,8 +124,8 @@ fn get_request(key: &str) -> v1::GetRequest {
 }
 
 /// The lock of a simulated process that was killed may be poisoned.
-fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl std::fmt::Display for Violation {

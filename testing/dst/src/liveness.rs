@@ -31,7 +31,7 @@ const ELECTION_ROUND_TRIPS: u32 = 10;
 const SUSPICION: Duration = Duration::from_millis(400);
 const SUSPICION_ROUND_TRIPS: u32 = 2;
 /// How often a leader shows that it is alive.
-const PULSE_INTERVAL_MS: u64 = 50;
+const HEARTBEAT_INTERVAL_MS: u64 = 50;
 /// How long links may take to return after a restart or a partition, on top of [`RECONNECT_ROUND_TRIPS`].
 const RECONNECT: Duration = Duration::from_secs(1);
 const RECONNECT_ROUND_TRIPS: u32 = 4;
@@ -122,7 +122,7 @@ fn play(
         term: Term::ZERO,
         is_settled: false,
     };
-    let mut judged = 0;
+    let mut verified = 0;
     for _ in 0..EPISODES {
         // Leaving a fault out changes nothing that is drawn later.
         run.chance = Chance::new(chance.seed(), 0);
@@ -134,10 +134,10 @@ fn play(
             let described = |Violation(what)| Violation(format!("{fault:?}: {what}"));
             run.settle()?;
             episode(&mut run, fault).map_err(described)?;
-            judged += 1;
+            verified += 1;
         }
     }
-    Ok(judged)
+    Ok(verified)
 }
 
 impl Run<'_> {
@@ -244,7 +244,8 @@ impl Run<'_> {
                 // The followers suspect it between one pulse interval before the timeout and the timeout itself.
                 let election =
                     u64::try_from((suspicion + 2 * self.round_trip).as_millis()).unwrap_or(u64::MAX);
-                let earliest = u64::try_from(SUSPICION.as_millis()).unwrap_or(u64::MAX) - PULSE_INTERVAL_MS;
+                let earliest =
+                    u64::try_from(SUSPICION.as_millis()).unwrap_or(u64::MAX) - HEARTBEAT_INTERVAL_MS;
                 self.cluster.run_for(Duration::from_millis(self.chance.between(earliest, election)))?;
                 self.cluster.simulation.wake_all();
                 Duration::ZERO

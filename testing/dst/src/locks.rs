@@ -88,8 +88,8 @@ impl Contender {
             let (ttl, name) =
                 (Duration::from_millis(self.chance.between(1_000, 4_000)), self.number.to_string());
             // Some give up waiting. The others wait for longer than the judge does.
-            let patience = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
-            let Ok(Ok(lock)) = timeout(patience, self.client.campaign(LOCK, name.into(), ttl)).await else {
+            let wait_limit = Duration::from_millis(self.chance.pick(&[300, 600_000, 600_000, 600_000]));
+            let Ok(Ok(lock)) = timeout(wait_limit, self.client.campaign(LOCK, name.into(), ttl)).await else {
                 sleep_ms(self.chance.below(200)).await;
                 continue;
             };
@@ -182,7 +182,11 @@ async fn rely_on_leases(clients: Vec<Client>, verdict: Verdict, mut chance: Chan
 }
 
 /// Without faults: whoever loses their key is out at once, and the next one has the lock.
-async fn take_away(client: Client, by_setting: bool, delay_ms: u64) -> Result<Result<(), Violation>, Error> {
+async fn check_lock_loss(
+    client: Client,
+    by_setting: bool,
+    delay_ms: u64,
+) -> Result<Result<(), Violation>, Error> {
     let queue = || client.queue("taken", Default::default(), Duration::from_secs(600));
     let (first, second, third) = (queue().await?, queue().await?, queue().await?);
     first.turn().await?;
@@ -202,11 +206,11 @@ async fn take_away(client: Client, by_setting: bool, delay_ms: u64) -> Result<Re
     removed?;
     let has_overtaken = timeout(Duration::from_millis(300), &mut turn).await.is_ok();
     remove(first.key().to_owned()).await?;
-    let (is_told, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
+    let (is_notified, lease) = (timeout(SOON, first.lost()).await.is_ok(), first.lease().id());
     drop(first);
     Ok(async {
         require!(!has_overtaken, "a waiter has the lock because the waiter before it is gone");
-        require!(is_told, "a holder does not hear that its key is gone");
+        require!(is_notified, "a holder does not hear that its key is gone");
         require!(
             seconds_turn.is_ok_and(|turn| turn.is_err()),
             "a waiter without a key has the lock, or still waits"
@@ -255,7 +259,7 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
     cluster
         .wait(
             "a lock is taken away",
-            take_away(cluster.client(&nodes), chance.percent(50), chance.below(20)),
+            check_lock_loss(cluster.client(&nodes), chance.percent(50), chance.below(20)),
         )?
         .map_err(refused)??;
     let is_renewed =
@@ -279,10 +283,9 @@ pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation>
         chance.shuffle(&mut nodes);
         let (client, endpoints, chance) =
             (cluster.client(&nodes), cluster.endpoints(), Chance::new(chance.seed(), 0));
-        machines.push(
-            cluster
-                .spawn_apart(Contender { number, client, endpoints, held: Arc::clone(&held), chance }.run()),
-        );
+        machines.push(cluster.spawn_on_own_machine(
+            Contender { number, client, endpoints, held: Arc::clone(&held), chance }.run(),
+        ));
     }
     let each = nodes.iter().map(|node| cluster.client(&[*node])).collect();
     cluster.spawn(rely_on_leases(each, cluster.verdict.clone(), Chance::new(chance.seed(), 0)));

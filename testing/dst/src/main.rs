@@ -63,7 +63,7 @@ fn main() -> ExitCode {
         _ if let Some(operation) = arguments.cost => {
             let played =
                 cost::play(operation, arguments.seed).inspect_err(|violation| eprintln!("{violation}"));
-            played.inspect(|()| say(&cost::OPERATIONS.to_string())).is_ok()
+            played.inspect(|()| print_line(&cost::OPERATIONS.to_string())).is_ok()
         }
         _ => {
             let runs = play_all(&arguments);
@@ -86,17 +86,17 @@ fn play_all(arguments: &Arguments) -> Vec<(Scenario, Summary)> {
     let locked = || runs.lock().expect("nobody panics with the lock held");
     let work = || {
         while !is_over() && locked().iter().all(|(_, run)| run.violation.is_none()) {
-            let place = next.fetch_add(1, Ordering::Relaxed);
-            let workload = workloads[(place % workloads.len() as u64) as usize];
-            let round = place / workloads.len() as u64;
+            let index = next.fetch_add(1, Ordering::Relaxed);
+            let workload = workloads[(index % workloads.len() as u64) as usize];
+            let round = index / workloads.len() as u64;
             if round >= seeds {
                 return;
             }
-            if place > 0 && place % PROGRESS_SEEDS == 0 {
-                eprintln!("{place} seeds after {} s", begun.elapsed().as_secs());
+            if index > 0 && index % PROGRESS_SEEDS == 0 {
+                eprintln!("{index} seeds after {} s", begun.elapsed().as_secs());
             }
             let scenario = Scenario { workload, seed: arguments.seed + round, faults: None };
-            let summary = scenario.play_apart();
+            let summary = scenario.play_in_subprocess();
             locked().push((scenario, summary));
         }
     };
@@ -110,30 +110,31 @@ fn report(runs: &[(Scenario, Summary)], is_plain: bool) -> bool {
         let own: Vec<_> =
             runs.iter().filter(|(scenario, _)| scenario.workload == workload).map(|(_, run)| run).collect();
         if !own.is_empty() {
-            say(&format!("summary: whole clusters, {}: {}", workload.name(), totals(&own)));
+            print_line(&format!("summary: whole clusters, {}: {}", workload.name(), totals(&own)));
         }
     }
     let mut struck = BTreeMap::<Fault, u64>::new();
     for (fault, times) in runs.iter().flat_map(|(_, run)| &run.faults) {
         *struck.entry(*fault).or_default() += times;
     }
-    say(&format!("faults: {struck:?}"));
+    print_line(&format!("faults: {struck:?}"));
     let failed = runs.iter().filter_map(|(scenario, run)| Some((scenario, run, run.violation.as_ref()?)));
     let Some((scenario, run, violation)) =
         failed.min_by_key(|(scenario, ..)| (scenario.seed, scenario.workload))
     else {
         return true;
     };
-    say(&format!("{}, seed {}: {violation}", scenario.workload.name(), scenario.seed));
+    print_line(&format!("{}, seed {}: {violation}", scenario.workload.name(), scenario.seed));
     let scenario = if is_plain || run.due == 0 {
         scenario.clone()
     } else {
-        say(&format!("looking for the fewest of its {} faults with which it fails", run.due));
-        let shortest = scenario.shortened(run.due, |shorter| shorter.play_apart().violation.is_some());
-        say(&format!("with those: {}", shortest.play_apart().violation.unwrap_or_default()));
+        print_line(&format!("looking for the fewest of its {} faults with which it fails", run.due));
+        let shortest =
+            scenario.shortened(run.due, |shorter| shorter.play_in_subprocess().violation.is_some());
+        print_line(&format!("with those: {}", shortest.play_in_subprocess().violation.unwrap_or_default()));
         shortest
     };
-    say(&format!(
+    print_line(&format!(
         "play it again, with a log: cargo run --release -p lograft-dst -- {}",
         scenario.arguments().join(" ")
     ));
@@ -145,13 +146,13 @@ fn is_sound(runs: &[(Scenario, Summary)]) -> bool {
     let never_struck = Fault::value_variants()
         .iter()
         .filter(|fault| runs.iter().all(|(_, run)| !run.faults.contains_key(fault)));
-    let mut doubts: Vec<_> = never_struck.map(|fault| format!("{fault:?} has never struck")).collect();
+    let mut warnings: Vec<_> = never_struck.map(|fault| format!("{fault:?} has never struck")).collect();
     for workload in Workload::ALL {
         let mut own = runs.iter().filter(|(scenario, _)| scenario.workload == workload);
-        match own.find(|(_, run)| run.judged > 0) {
-            None => doubts.push(format!("{} has judged nothing", workload.name())),
-            Some((scenario, run)) if scenario.play_apart().hash != run.hash => {
-                doubts.push(format!(
+        match own.find(|(_, run)| run.verified > 0) {
+            None => warnings.push(format!("{} has judged nothing", workload.name())),
+            Some((scenario, run)) if scenario.play_in_subprocess().hash != run.hash => {
+                warnings.push(format!(
                     "{}, seed {}: it plays differently the second time",
                     workload.name(),
                     scenario.seed
@@ -160,8 +161,8 @@ fn is_sound(runs: &[(Scenario, Summary)]) -> bool {
             Some(_) => {}
         }
     }
-    doubts.iter().for_each(|doubt| say(doubt));
-    doubts.is_empty()
+    warnings.iter().for_each(|warning| print_line(warning));
+    warnings.is_empty()
 }
 
 fn totals(runs: &[&Summary]) -> String {
@@ -171,7 +172,7 @@ fn totals(runs: &[&Summary]) -> String {
         "{} seeds, {} simulated minutes, {} responses judged, {} faults, {} marks, {} failed",
         runs.len(),
         sum(|run| run.ms) / 60_000,
-        sum(|run| run.judged),
+        sum(|run| run.verified),
         sum(|run| run.faults.values().sum()),
         reached.len(),
         sum(|run| run.violation.is_some().into()),
@@ -186,18 +187,18 @@ fn play_one(scenario: &Scenario, is_json: bool) -> bool {
     let path = std::env::current_dir().unwrap_or_default().join(format!("lograft-dst-{name}-{seed}.log"));
     let (summary, log) = scenario.play();
     if is_json {
-        say(&serde_json::to_string(&summary).expect("it is numbers and text"));
+        print_line(&serde_json::to_string(&summary).expect("it is numbers and text"));
     } else {
-        say(&format!("{name}, seed {seed}: {}", summary.violation.as_deref().unwrap_or("passed")));
+        print_line(&format!("{name}, seed {seed}: {}", summary.violation.as_deref().unwrap_or("passed")));
         match std::fs::write(&path, log) {
-            Ok(()) => say(&format!("the log of all nodes is in {}", path.display())),
+            Ok(()) => print_line(&format!("the log of all nodes is in {}", path.display())),
             Err(error) => eprintln!("the log could not be written to {}: {error}", path.display()),
         }
     }
     summary.violation.is_none()
 }
 
-fn say(line: &str) {
+fn print_line(line: &str) {
     // The reader may have closed the pipe.
     let _ = writeln!(std::io::stdout(), "{line}");
 }

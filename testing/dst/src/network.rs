@@ -437,10 +437,10 @@ struct Socket {
 }
 
 impl Socket {
-    fn with<T>(&self, act: impl FnOnce(&mut End, &mut End) -> T) -> T {
+    fn with<T>(&self, f: impl FnOnce(&mut End, &mut End) -> T) -> T {
         let mut state = self.network.state();
         let [client, server] = state.connections.get_mut(&self.connection).expect("this end is open");
-        if self.side == 0 { act(client, server) } else { act(server, client) }
+        if self.side == 0 { f(client, server) } else { f(server, client) }
     }
 
     /// Sends something to the other end.
@@ -488,12 +488,12 @@ impl AsyncWrite for Socket {
             if own.broken.is_some() || own.has_finished {
                 return Poll::Ready(Err(ErrorKind::BrokenPipe.into()));
             }
-            let room = WINDOW_BYTES - other.outstanding;
-            if room == 0 {
+            let space = WINDOW_BYTES - other.outstanding;
+            if space == 0 {
                 other.writer = Some(context.waker().clone());
                 return Poll::Pending;
             }
-            let count = room.min(bytes.len());
+            let count = space.min(bytes.len());
             other.outstanding += count;
             Poll::Ready(Ok(count))
         });
@@ -541,7 +541,7 @@ impl Connection for Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        let says = self.with(|own, other| {
+        let outgoing = self.with(|own, other| {
             own.is_open = false;
             if !own.is_connected || own.broken.is_some() {
                 other.incoming.abort();
@@ -555,7 +555,7 @@ impl Drop for Socket {
                 (false, _) => Some(Content::Reset(ErrorKind::ConnectionReset)),
             }
         });
-        if let Some(content) = says {
+        if let Some(content) = outgoing {
             self.send(content);
         }
     }

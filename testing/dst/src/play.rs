@@ -17,22 +17,22 @@ use crate::cluster::{Cluster, NETWORK, ONE_MACHINE};
 use crate::faults::Fault;
 use crate::network::Profile;
 use crate::trace::{Lines, Trace};
-use crate::{Violation, certificates, keys, liveness, lives, locks, rights};
+use crate::{Violation, auth, certificates, keys, lifecycle, liveness, locks};
 
 /// After so much real time, a seed is taken not to end. One takes seconds.
-const ENDLESS: Duration = Duration::from_secs(600);
+const SEED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// What the clients and the operators of a cluster do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Workload {
     /// Clusters are founded, grow, lose disks and power, and are restored
-    Lives,
+    Lifecycle,
     /// Clients write, read and watch a few keys through all nodes
     Keys,
     /// Clients that pause want the same lock
     Locks,
     /// A user loses rights and tokens, and gets them back
-    Rights,
+    Auth,
     /// Nodes and clients speak TLS, and get the certificates of another authority
     Certificates,
     /// Leaders are lost, and a successor must serve within a small bound
@@ -44,10 +44,10 @@ pub enum Workload {
 impl Workload {
     /// All of them.
     pub const ALL: [Self; 7] = [
-        Self::Lives,
+        Self::Lifecycle,
         Self::Keys,
         Self::Locks,
-        Self::Rights,
+        Self::Auth,
         Self::Certificates,
         Self::Failover,
         Self::Stability,
@@ -56,10 +56,10 @@ impl Workload {
     /// As it is called on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Lives => "lives",
+            Self::Lifecycle => "lifecycle",
             Self::Keys => "keys",
             Self::Locks => "locks",
-            Self::Rights => "rights",
+            Self::Auth => "auth",
             Self::Certificates => "certificates",
             Self::Failover => "failover",
             Self::Stability => "stability",
@@ -69,10 +69,10 @@ impl Workload {
     /// Returns how many responses were judged.
     fn run(self, cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
         match self {
-            Self::Lives => lives::run(cluster, chance),
+            Self::Lifecycle => lifecycle::run(cluster, chance),
             Self::Keys => keys::run(cluster, chance),
             Self::Locks => locks::run(cluster, chance),
-            Self::Rights => rights::run(cluster, chance),
+            Self::Auth => auth::run(cluster, chance),
             Self::Certificates => certificates::run(cluster, chance),
             Self::Failover => liveness::failover(cluster, chance),
             Self::Stability => liveness::stability(cluster, chance),
@@ -101,7 +101,7 @@ pub struct Summary {
     /// The simulated time in milliseconds.
     pub ms: u64,
     /// Responses that were judged.
-    pub judged: u64,
+    pub verified: u64,
     /// Faults that have struck.
     pub faults: BTreeMap<Fault, u64>,
     /// The number of the last fault that was due.
@@ -114,12 +114,12 @@ impl Scenario {
     /// Plays it in this process. Returns what it came to, and the log of all nodes.
     ///
     /// Only the first run of a process plays as it always does: tokio counts in a process how many generators it has seeded.
-    /// [`Self::play_apart`] has a process for each.
+    /// [`Self::play_in_subprocess`] has a process for each.
     pub fn play(&self) -> (Summary, String) {
         let (lines, Self { workload, seed, faults }) = (Lines::default(), self.clone());
         let log = lines.clone();
         let run = move || {
-            let network = if workload == Workload::Rights { ONE_MACHINE } else { NETWORK };
+            let network = if workload == Workload::Auth { ONE_MACHINE } else { NETWORK };
             let mut cluster = Cluster::new(seed, Trace::new(log), network);
             if network != ONE_MACHINE {
                 cluster.set_profile(Profile::draw(&mut Chance::new(seed, 6)));
@@ -130,13 +130,14 @@ impl Scenario {
             std::panic::set_hook(Box::new(move |panic| verdict.violate(panic.to_string())));
             let played =
                 catch_unwind(AssertUnwindSafe(|| workload.run(&mut cluster, &mut Chance::new(seed, 5))));
-            let judged = cluster.verdict.check().and_then(|()| played.expect("the hook has seen each panic"));
+            let verified =
+                cluster.verdict.check().and_then(|()| played.expect("the hook has seen each panic"));
             let reached = Mark::ALL.iter().zip(marks::take()).filter(|(_, times)| *times > 0);
             let summary = Summary {
                 hash: cluster.simulation.hash(),
                 ms: u64::try_from(cluster.simulation.now().as_millis()).unwrap_or(u64::MAX),
-                judged: judged.clone().unwrap_or(0),
-                violation: judged.err().map(|violation| violation.0),
+                verified: verified.clone().unwrap_or(0),
+                violation: verified.err().map(|violation| violation.0),
                 faults: cluster.faults.struck.clone(),
                 due: cluster.faults.due,
                 marks: reached.map(|(mark, _)| format!("{mark:?}")).collect(),
@@ -146,20 +147,20 @@ impl Scenario {
             summary
         };
         // A simulation replaces the clock of its thread for good. Its nodes need more stack than a test has.
-        let (tell, ended) = mpsc::channel();
+        let (sender, ended) = mpsc::channel();
         thread::Builder::new()
             .stack_size(16 << 20)
-            .spawn(move || drop(tell.send(run())))
+            .spawn(move || drop(sender.send(run())))
             .expect("the system can start a thread");
         let endless = |_| Summary {
             violation: Some("a task never waits, or never goes on".to_owned()),
             ..Summary::default()
         };
-        (ended.recv_timeout(ENDLESS).unwrap_or_else(endless), lines.text())
+        (ended.recv_timeout(SEED_TIMEOUT).unwrap_or_else(endless), lines.text())
     }
 
     /// Plays it in a process of its own.
-    pub fn play_apart(&self) -> Summary {
+    pub fn play_in_subprocess(&self) -> Summary {
         let program = std::env::current_exe().expect("this program is there");
         let output = Command::new(program)
             .args(self.arguments())
@@ -167,9 +168,9 @@ impl Scenario {
             .output()
             .expect("the system can start a process");
         serde_json::from_slice(&output.stdout).unwrap_or_else(|_| {
-            let said = String::from_utf8_lossy(&output.stderr);
+            let printed = String::from_utf8_lossy(&output.stderr);
             Summary {
-                violation: Some(format!("its process has ended: {}: {said}", output.status)),
+                violation: Some(format!("its process has ended: {}: {printed}", output.status)),
                 ..Summary::default()
             }
         })

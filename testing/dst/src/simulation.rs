@@ -261,7 +261,7 @@ impl Simulation {
 
     /// The disk at `data`.
     pub fn disk(&self, data: &Path) -> MemOs {
-        self.world.disks.of(data)
+        self.world.disks.for_path(data)
     }
 
     /// Lets a process do nothing for a while, as if its machine were busy.

@@ -222,7 +222,7 @@ fn a_name_that_has_moved_is_followed() {
 }
 
 #[test]
-fn impatient_dials_share_one_lookup_and_then_use_its_result() {
+fn dials_that_time_out_share_one_lookup_and_then_use_its_result() {
     run(async || {
         let script = Script::install(&[A], &[(A, true)]);
         script.dns_delay.set(SLOW_DNS);

@@ -16,13 +16,13 @@ fn run(arguments: &[&str]) -> String {
 }
 
 fn pass(workload: &str) {
-    let said = run(&[workload, "--seeds", "4", "--jobs", "1", "--plain"]);
-    assert!(said.contains(": 4 seeds, ") && said.contains(" 0 failed\n"), "{said}");
+    let printed = run(&[workload, "--seeds", "4", "--jobs", "1", "--plain"]);
+    assert!(printed.contains(": 4 seeds, ") && printed.contains(" 0 failed\n"), "{printed}");
 }
 
 #[test]
-fn clusters_keep_what_they_acknowledge_whatever_happens_in_their_lives() {
-    pass("lives");
+fn acknowledged_writes_survive_the_whole_cluster_lifecycle() {
+    pass("lifecycle");
 }
 
 #[test]
@@ -36,12 +36,12 @@ fn a_lock_has_one_holder_however_long_it_pauses() {
 }
 
 #[test]
-fn nobody_is_served_beyond_their_rights() {
-    pass("rights");
+fn no_caller_is_served_beyond_its_permissions() {
+    pass("auth");
 }
 
 #[test]
-fn certificates_change_and_those_that_have_ended_open_nothing() {
+fn certificates_rotate_and_invalid_ones_are_rejected() {
     pass("certificates");
 }
 

@@ -21,15 +21,15 @@ pub(super) struct Contents {
     /// Every length that the file had since the last flush, if it grew.
     pub(super) lengths: Vec<usize>,
     /// The space that it takes on the disk; 0 once that was freed.
-    pub(super) room_bytes: u64,
+    pub(super) allocated_bytes: u64,
 }
 
 impl Contents {
     /// A file whose bytes are all on the disk.
     pub(super) fn durable(bytes: Vec<u8>) -> Self {
-        let room_bytes = bytes.len() as u64;
+        let allocated_bytes = bytes.len() as u64;
         let bytes = Arc::new(bytes);
-        Self { cached: Arc::clone(&bytes), durable: bytes, room_bytes, ..Self::default() }
+        Self { cached: Arc::clone(&bytes), durable: bytes, allocated_bytes, ..Self::default() }
     }
 
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -48,7 +48,7 @@ impl Contents {
         let start = self.cached.len();
         Arc::make_mut(&mut self.cached).extend_from_slice(bytes);
         let end = self.cached.len();
-        self.room_bytes += bytes.len() as u64;
+        self.allocated_bytes += bytes.len() as u64;
         if self.lengths.len() == MAX_VERSIONS {
             self.lengths.pop();
         }
@@ -59,7 +59,7 @@ impl Contents {
     /// Remembers the new versions of the pages in a range.
     fn changed(&mut self, start: usize, end: usize) {
         for page in start / PAGE_BYTES..end.div_ceil(PAGE_BYTES) {
-            let version = Arc::from(page_of(&self.cached, page));
+            let version = Arc::from(page_bytes(&self.cached, page));
             let versions = self.dirty.entry(page).or_default();
             if versions.len() == MAX_VERSIONS {
                 versions.pop();
@@ -71,10 +71,11 @@ impl Contents {
     /// Makes the disk hold what processes see. A flush that fails writes the n-th dirty page only if bit n is
     /// set, and marks all of them clean; then the file ends with the last page that the disk holds.
     pub(super) fn flush(&mut self, fails: Option<u64>) -> io::Result<()> {
-        let reaches = |place: usize| fails.is_none_or(|survivors| place < 64 && survivors >> place & 1 == 1);
-        for (place, page) in std::mem::take(&mut self.dirty).into_keys().enumerate() {
-            if reaches(place) {
-                put(&mut self.durable, page * PAGE_BYTES, page_of(&self.cached, page));
+        let reaches =
+            |position: usize| fails.is_none_or(|survivors| position < 64 && survivors >> position & 1 == 1);
+        for (position, page) in std::mem::take(&mut self.dirty).into_keys().enumerate() {
+            if reaches(position) {
+                put(&mut self.durable, page * PAGE_BYTES, page_bytes(&self.cached, page));
             }
         }
         self.lengths.clear();
@@ -90,18 +91,18 @@ impl Contents {
     }
 
     /// Changes the bytes in the cache and on the disk. Returns what `change` returned.
-    pub(super) fn damage(&mut self, change: impl Fn(&mut [u8]) -> bool) -> bool {
+    pub(super) fn corrupt(&mut self, change: impl Fn(&mut [u8]) -> bool) -> bool {
         if Arc::ptr_eq(&self.cached, &self.durable) {
             self.cached = Arc::default();
             let changed = change(Arc::make_mut(&mut self.durable).as_mut_slice());
             self.drop_cache();
             return changed;
         }
-        change(Arc::make_mut(&mut self.cached).as_mut_slice()) && self.damage_disk(change)
+        change(Arc::make_mut(&mut self.cached).as_mut_slice()) && self.corrupt_disk(change)
     }
 
     /// Changes the bytes on the disk. Returns what `change` returned.
-    pub(super) fn damage_disk(&mut self, change: impl Fn(&mut [u8]) -> bool) -> bool {
+    pub(super) fn corrupt_disk(&mut self, change: impl Fn(&mut [u8]) -> bool) -> bool {
         change(Arc::make_mut(&mut self.durable).as_mut_slice())
     }
 }
@@ -117,7 +118,7 @@ pub(super) fn put(file: &mut Arc<Vec<u8>>, start: usize, bytes: &[u8]) {
 }
 
 /// The bytes of a page; fewer at the end of the file, none past it.
-pub(super) fn page_of(bytes: &[u8], page: usize) -> &[u8] {
+pub(super) fn page_bytes(bytes: &[u8], page: usize) -> &[u8] {
     let start = bytes.len().min(page * PAGE_BYTES);
     &bytes[start..bytes.len().min(start + PAGE_BYTES)]
 }

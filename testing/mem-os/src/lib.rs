@@ -100,7 +100,7 @@ struct Disk {
     /// The error number with which opening, mapping and preparing files fail.
     opening_fails: Option<i32>,
     /// Parts of files that cannot be read.
-    bad: Vec<Bad>,
+    bad: Vec<BadRange>,
     /// The files that a process has locked. No lock outlives its process.
     locked: BTreeSet<PathBuf>,
     /// The recorded changes, if changes are recorded.
@@ -109,7 +109,7 @@ struct Disk {
 
 /// A part of a file that the disk cannot read any more.
 #[derive(Clone, Debug)]
-struct Bad {
+struct BadRange {
     file: usize,
     bytes: Range<u64>,
 }
@@ -175,7 +175,7 @@ impl MemOs {
     pub fn fail_reading(&self, path: &Path, bytes: Range<u64>) -> bool {
         let mut disk = self.lock();
         let Some(&file) = disk.names.get(path) else { return false };
-        disk.bad.push(Bad { file, bytes });
+        disk.bad.push(BadRange { file, bytes });
         true
     }
 
@@ -205,7 +205,7 @@ impl MemOs {
 
     /// Flips one bit of a file, in the cache and on the disk. Returns false past the file's end.
     pub fn flip_bit(&self, path: &Path, bit: u64) -> bool {
-        self.damage(path, |bytes| flip(bytes, bit))
+        self.corrupt(path, |bytes| flip(bytes, bit))
     }
 
     /// Flips one bit of a file on the disk only. Processes see it once the cache was dropped, unless the page is
@@ -213,12 +213,12 @@ impl MemOs {
     pub fn flip_bit_on_disk(&self, path: &Path, bit: u64) -> bool {
         let mut disk = self.lock();
         let Some(&file) = disk.names.get(path) else { return false };
-        disk.files[file].damage_disk(|bytes| flip(bytes, bit))
+        disk.files[file].corrupt_disk(|bytes| flip(bytes, bit))
     }
 
     /// Overwrites bytes of a file, in the cache and on the disk. Returns false past the file's end.
     pub fn overwrite(&self, path: &Path, offset: u64, new: &[u8]) -> bool {
-        self.damage(path, |bytes| {
+        self.corrupt(path, |bytes| {
             let target = usize::try_from(offset)
                 .ok()
                 .and_then(|start| bytes.get_mut(start..start.checked_add(new.len())?));
@@ -242,10 +242,10 @@ impl MemOs {
         disk.durable_names.insert(path.to_owned(), file);
     }
 
-    fn damage(&self, path: &Path, change: impl Fn(&mut [u8]) -> bool) -> bool {
+    fn corrupt(&self, path: &Path, change: impl Fn(&mut [u8]) -> bool) -> bool {
         let mut disk = self.lock();
         let Some(&file) = disk.names.get(path) else { return false };
-        disk.files[file].damage(change)
+        disk.files[file].corrupt(change)
     }
 
     fn lock(&self) -> MutexGuard<'_, Disk> {
@@ -303,7 +303,7 @@ impl Disk {
         flushed
     }
 
-    fn take_room(&mut self, bytes: u64) -> io::Result<()> {
+    fn allocate_space(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(free) = &mut self.free_bytes {
             *free = free.checked_sub(bytes).ok_or(io::ErrorKind::StorageFull)?;
         }
@@ -319,7 +319,7 @@ impl Disk {
     }
 
     /// Frees the space of the files that have no name and can never get one back.
-    fn give_room_back(&mut self) {
+    fn reclaim_space(&mut self) {
         let pending = self.pending.iter().filter_map(|change| match change {
             NameChange::Made { file, .. } | NameChange::Renamed { file, .. } => Some(file),
             NameChange::Removed { .. } => None,
@@ -327,9 +327,9 @@ impl Disk {
         let named: BTreeSet<usize> =
             self.names.values().chain(self.durable_names.values()).chain(pending).copied().collect();
         for (file, contents) in self.files.iter_mut().enumerate() {
-            if contents.room_bytes > 0 && !named.contains(&file) {
-                let room_bytes = std::mem::take(&mut contents.room_bytes);
-                self.free_bytes = self.free_bytes.map(|free| free.saturating_add(room_bytes));
+            if contents.allocated_bytes > 0 && !named.contains(&file) {
+                let allocated_bytes = std::mem::take(&mut contents.allocated_bytes);
+                self.free_bytes = self.free_bytes.map(|free| free.saturating_add(allocated_bytes));
             }
         }
     }
@@ -410,7 +410,7 @@ impl Os for MemOs {
         let mut disk = self.lock();
         disk.count(|counts| &mut counts.prepared)?;
         disk.check_opening()?;
-        disk.take_room(size_bytes)?;
+        disk.allocate_space(size_bytes)?;
         let mut bytes = vec![0; usize::try_from(size_bytes).map_err(|_| io::ErrorKind::StorageFull)?];
         bytes.get_mut(..header.len()).ok_or(io::ErrorKind::InvalidInput)?.copy_from_slice(header);
         disk.make(path, bytes);
@@ -453,7 +453,7 @@ impl Os for MemOs {
     fn write_file(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.lock();
         disk.count(|counts| &mut counts.files_written)?;
-        disk.take_room(bytes.len() as u64)?;
+        disk.allocate_space(bytes.len() as u64)?;
         disk.make(path, bytes.to_vec());
         disk.record(|| Change::WroteFile { path: path.to_owned() });
         Ok(())
@@ -485,7 +485,7 @@ impl Os for MemOs {
         for change in synced {
             change.apply(&mut disk.durable_names);
         }
-        disk.give_room_back();
+        disk.reclaim_space();
         disk.record(|| Change::SyncedDirectory);
         Ok(())
     }
@@ -546,7 +546,7 @@ impl Output for MemOutput {
         // A full disk takes what fits.
         let fits = disk.free_bytes.map_or(bytes.len(), |free| usize::try_from(free).unwrap_or(usize::MAX));
         let taken = &bytes[..bytes.len().min(fits)];
-        disk.take_room(taken.len() as u64)?;
+        disk.allocate_space(taken.len() as u64)?;
         let offset = disk.files[self.file].cached.len() as u64;
         disk.files[self.file].append(taken);
         disk.record(|| Change::Appended { file: self.file, offset, len: taken.len() });
@@ -584,7 +584,8 @@ impl ReadFile for MemFile {
             .and_then(|start| bytes.get(start..start.checked_add(buffer.len())?))
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         let end = offset + buffer.len() as u64;
-        let is_bad = |bad: &Bad| bad.file == self.file && bad.bytes.start < end && offset < bad.bytes.end;
+        let is_bad =
+            |bad: &BadRange| bad.file == self.file && bad.bytes.start < end && offset < bad.bytes.end;
         if disk.bad.iter().any(is_bad) {
             return Err(io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error()));
         }

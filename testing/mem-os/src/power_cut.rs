@@ -8,7 +8,7 @@ use lograft_os::threads::Mutex;
 use rand_xoshiro::Xoshiro256PlusPlus;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
-use super::contents::{Contents, page_of, put};
+use super::contents::{Contents, page_bytes, put};
 use super::{Disk, MemOs};
 
 /// The unit that a disk writes atomically.
@@ -81,8 +81,8 @@ impl PowerCut {
                 .push(std::array::from_fn(|_| if torn { choose(page.newest, &mut chance) } else { whole }));
         }
         // Half the time all name changes survive or none does: the likely cases in practice.
-        let habit = chance.next_u32() % 4;
-        let names = (0..unflushed.names).map(|_| match habit {
+        let mode = chance.next_u32() % 4;
+        let names = (0..unflushed.names).map(|_| match mode {
             0 => false,
             1 => true,
             _ => chance.next_u32().is_multiple_of(2),
@@ -133,7 +133,7 @@ impl Contents {
     /// A sector of a page in one of its versions; shorter or empty at the end of the file.
     fn sector(&self, page: usize, version: usize, sector: usize) -> &[u8] {
         let bytes: &[u8] = match version.checked_sub(1) {
-            None => page_of(&self.durable, page),
+            None => page_bytes(&self.durable, page),
             Some(newer) => &self.dirty[&page][newer],
         };
         let from = sector * SECTOR_BYTES;
@@ -194,7 +194,7 @@ impl MemOs {
             files.push(Contents {
                 cached: Arc::clone(&durable),
                 durable,
-                room_bytes: contents.room_bytes,
+                allocated_bytes: contents.allocated_bytes,
                 ..Contents::default()
             });
         }
@@ -210,7 +210,7 @@ impl MemOs {
             bad: disk.bad.clone(),
             ..Disk::default()
         };
-        after.give_room_back();
+        after.reclaim_space();
         Self { disk: Arc::new(Mutex::new(after)) }
     }
 
@@ -222,14 +222,14 @@ impl MemOs {
         for (file, contents) in
             disk.files.iter().enumerate().filter(|(_, contents)| !contents.lengths.is_empty())
         {
-            let (name, length) = (disk.name_of(file), contents.length_after(&mut lengths));
+            let (name, length) = (disk.display_name(file), contents.length_after(&mut lengths));
             let _ = write!(text, "{name} ends at {length}; ");
         }
         let pages = disk.files.iter().enumerate().flat_map(|(file, contents)| {
             contents.dirty.iter().map(move |(page, versions)| (file, page, versions.len()))
         });
         for ((file, page, newest), versions) in pages.zip(&cut.sectors) {
-            let name = disk.name_of(file);
+            let name = disk.display_name(file);
             let _ = write!(text, "{name} page {page} of versions 0 to {newest}: ");
             let _ = match versions {
                 [first, rest @ ..] if rest.iter().all(|version| version == first) => {

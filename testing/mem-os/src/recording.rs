@@ -31,7 +31,7 @@ impl Recorded {
     pub fn written(&self) -> Option<(String, std::ops::Range<u64>)> {
         match self.change {
             Change::Wrote { file, offset, len } => {
-                Some((self.after.lock().name_of(file), offset..offset + len as u64))
+                Some((self.after.lock().display_name(file), offset..offset + len as u64))
             }
             Change::Flushed { .. }
             | Change::Prepared { .. }
@@ -46,7 +46,7 @@ impl Recorded {
 
 impl fmt::Display for Recorded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |file| self.after.lock().name_of(file);
+        let name = |file| self.after.lock().display_name(file);
         match &self.change {
             Change::Wrote { file, offset, len } => {
                 write!(f, "write of {len} bytes at {offset} of {}", name(*file))
@@ -96,7 +96,7 @@ impl Disk {
         }
     }
 
-    pub(super) fn name_of(&self, file: usize) -> String {
+    pub(super) fn display_name(&self, file: usize) -> String {
         let name = self.names.iter().find(|(_, number)| **number == file);
         name.map_or_else(|| format!("removed file {file}"), |(path, _)| file_name(path))
     }

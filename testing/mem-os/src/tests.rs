@@ -91,7 +91,7 @@ fn a_failed_flush_may_have_written_some_of_its_pages() {
 }
 
 #[test]
-fn a_power_cut_leaves_what_is_chosen_and_says_what() {
+fn a_power_cut_leaves_the_chosen_state_and_describes_it() {
     let os = MemOs::new();
     os.prepare(&path("s"), b"", 2 * 4096).unwrap();
     os.sync_dir(Path::new("/d")).unwrap();
@@ -130,10 +130,10 @@ fn each_change_is_recorded_with_the_disk_behind_it() {
     segment.write(8, b"x").unwrap();
     segment.flush().unwrap();
     let recorded = os.take_recorded();
-    let said: Vec<_> = recorded.iter().map(ToString::to_string).collect();
+    let descriptions: Vec<_> = recorded.iter().map(ToString::to_string).collect();
     let write = "write of 1 bytes at 8 of s";
     assert_eq!(
-        said,
+        descriptions,
         ["preparation of new", "rename of new to s", "sync of the directory", write, "flush of s"]
     );
     assert_eq!(recorded[3].written(), Some(("s".to_owned(), 8..9)));
@@ -147,7 +147,7 @@ fn each_change_is_recorded_with_the_disk_behind_it() {
 }
 
 #[test]
-fn a_full_disk_and_a_stopped_one_say_so() {
+fn a_full_disk_and_a_stopped_one_return_errors() {
     let os = MemOs::new();
     os.set_free_bytes(5000);
     os.prepare(&path("a"), b"", 4096).unwrap();
@@ -214,7 +214,7 @@ fn a_failed_sync_of_a_file_that_grew_loses_its_end() {
 }
 
 #[test]
-fn a_full_disk_takes_the_start_of_an_append_and_a_removed_file_gives_its_room_back() {
+fn a_full_disk_takes_a_partial_append_and_a_removed_file_frees_its_space() {
     let os = MemOs::new();
     assert_eq!(os.free_bytes(Path::new("/d")).unwrap(), u64::MAX);
     os.set_free_bytes(1000);
@@ -236,7 +236,7 @@ fn a_full_disk_takes_the_start_of_an_append_and_a_removed_file_gives_its_room_ba
 }
 
 #[test]
-fn a_file_that_grows_obeys_what_is_arranged_for_the_disk_and_is_recorded() {
+fn a_growing_file_is_subject_to_injected_faults_and_is_recorded() {
     let os = MemOs::new();
     os.fail_opening(Some(24));
     os.create(&path("f")).unwrap_err();
@@ -246,9 +246,9 @@ fn a_file_that_grows_obeys_what_is_arranged_for_the_disk_and_is_recorded() {
     output.append(b"some").unwrap();
     output.append(b"thing").unwrap();
     output.sync().unwrap();
-    let said: Vec<_> = os.take_recorded().iter().map(ToString::to_string).collect();
+    let descriptions: Vec<_> = os.take_recorded().iter().map(ToString::to_string).collect();
     let appends = ["append of 4 bytes at 0 to f", "append of 5 bytes at 4 to f"];
-    assert_eq!(said, ["creation of f, empty", appends[0], appends[1], "flush of f"]);
+    assert_eq!(descriptions, ["creation of f, empty", appends[0], appends[1], "flush of f"]);
     os.stop_after(1);
     output.append(b"!").unwrap();
     output.sync().unwrap_err();
@@ -257,7 +257,7 @@ fn a_file_that_grows_obeys_what_is_arranged_for_the_disk_and_is_recorded() {
 }
 
 #[test]
-fn a_bad_sector_is_an_error_for_whoever_reads_it() {
+fn reading_a_bad_sector_is_an_error() {
     let os = MemOs::new();
     os.put(&path("f"), vec![1; 3000]);
     assert!(os.fail_reading(&path("f"), 512..1024));

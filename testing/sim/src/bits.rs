@@ -29,7 +29,7 @@ use lograft_types::{
 use super::images::files;
 use super::jobs::in_order;
 use super::ledger::{Image, Ledger};
-use super::{Violation, again, attempt_to, ensure};
+use super::{Violation, attempt_to, ensure, replay};
 use lograft_fuzzing::chance::Chance;
 
 const DIR: &str = "/bits";
@@ -74,7 +74,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { what, seed, kib, bit } = self;
         writeln!(f, "bit {bit}: {what}")?;
-        let again = again::command(&format!("flips --kib {kib} --seed {seed} --bit {bit}"));
+        let again = replay::command(&format!("flips --kib {kib} --seed {seed} --bit {bit}"));
         write!(f, "play it again: {again}")
     }
 }
@@ -99,7 +99,7 @@ pub fn run(seed: u64, kib: u64, jobs: usize) -> Result<Flips, Failure> {
     let mut failure = None;
     in_order(
         jobs,
-        |place| log.flip_all(place * BITS_AT_ONCE..bits.min((place + 1) * BITS_AT_ONCE)),
+        |pos| log.flip_all(pos * BITS_AT_ONCE..bits.min((pos + 1) * BITS_AT_ONCE)),
         |_, outcome| {
             match outcome {
                 Ok(more) => flips.add(more),
@@ -126,7 +126,7 @@ pub fn flip(seed: u64, kib: u64, bit: u64) -> Result<Flips, Failure> {
 
 /// The outcome of one flip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum FlipOutcome {
     Detected,
     Harmless,
     Cut,
@@ -169,7 +169,7 @@ impl Sample {
         writer.log.flush().expect("the disk works");
         let written = os.take_recorded();
         let written = written.iter().filter_map(Recorded::written);
-        let unproved = written.map(|(name, places)| (Path::new(DIR).join(name), places)).collect();
+        let unproved = written.map(|(name, ranges)| (Path::new(DIR).join(name), ranges)).collect();
         let mut files = Vec::new();
         let mut first_bit = 0;
         for name in os.list(Path::new(DIR)).expect("the directory can be listed") {
@@ -189,40 +189,40 @@ impl Sample {
     fn flip_all(&self, bits: Range<u64>) -> Result<Flips, (u64, String)> {
         let mut flips = Flips::default();
         for bit in bits {
-            let fate = attempt_to(|| self.flip(bit)).map_err(|what| (bit, what))?;
+            let classify_flip = attempt_to(|| self.flip(bit)).map_err(|what| (bit, what))?;
             flips.bits += 1;
-            match fate {
-                Fate::Detected => flips.detected += 1,
-                Fate::Harmless => flips.harmless += 1,
-                Fate::Cut => flips.cut += 1,
+            match classify_flip {
+                FlipOutcome::Detected => flips.detected += 1,
+                FlipOutcome::Harmless => flips.harmless += 1,
+                FlipOutcome::Cut => flips.cut += 1,
             }
         }
         Ok(flips)
     }
 
-    fn flip(&self, bit: u64) -> Result<Fate, Violation> {
+    fn flip(&self, bit: u64) -> Result<FlipOutcome, Violation> {
         let holds = |file: &&File| bit - file.first_bit < file.bits;
         let file =
             self.files.iter().rev().find(|file| file.first_bit <= bit).filter(holds).expect("a file has it");
         let bit = bit - file.first_bit;
-        let place = format!("bit {} of byte {} of {}", bit % 8, bit / 8, file.path.display());
+        let pos = format!("bit {} of byte {} of {}", bit % 8, bit / 8, file.path.display());
         let os = self.os.kill();
         os.flip_bit(&file.path, bit);
-        let fate = self.fate(&os, file, bit / 8);
-        fate.map_err(|violation| Violation::new(format!("{place}: {violation}")))
+        let classify_flip = self.classify_flip(&os, file, bit / 8);
+        classify_flip.map_err(|violation| Violation::new(format!("{pos}: {violation}")))
     }
 
-    fn fate(&self, os: &MemOs, file: &File, byte: u64) -> Result<Fate, Violation> {
-        let (database, refused) = files::newest(os, Path::new(DIR), IDENTITY.cluster)?;
-        let is_newest = file.path == files::path(Path::new(DIR), self.ledger.database());
+    fn classify_flip(&self, os: &MemOs, file: &File, byte: u64) -> Result<FlipOutcome, Violation> {
+        let (snapshot, refused) = files::newest(os, Path::new(DIR), IDENTITY.cluster)?;
+        let is_newest = file.path == files::path(Path::new(DIR), self.ledger.snapshot());
         ensure!(
             refused.len() == usize::from(is_newest),
             "{} database files are refused: {refused:?}",
             refused.len()
         );
-        let covered = if is_newest { self.ledger.older_database() } else { Some(self.ledger.database()) };
-        ensure!(covered == Some(database), "the start takes the database file of {database}");
-        let (log, recovered) = match Log::open(os.clone(), Path::new(DIR), IDENTITY, self.options, database) {
+        let covered = if is_newest { self.ledger.older_snapshot() } else { Some(self.ledger.snapshot()) };
+        ensure!(covered == Some(snapshot), "the start takes the database file of {snapshot}");
+        let (log, recovered) = match Log::open(os.clone(), Path::new(DIR), IDENTITY, self.options, snapshot) {
             Ok(opened) => opened,
             Err(LogError::Corrupt { file: named, offset, .. }) => {
                 let before = self.files.iter().rfind(|other| other.path < file.path).map(|other| &other.path);
@@ -232,24 +232,24 @@ impl Sample {
                     "damage reported at the wrong place: offset {offset} of {}",
                     named.display()
                 );
-                return Ok(Fate::Detected);
+                return Ok(FlipOutcome::Detected);
             }
             Err(error) => return Err(Violation::new(format!("refused, but not as damage: {error}"))),
         };
-        let found = self.ledger.judge_after(database, &log, &recovered)?;
+        let found = self.ledger.verify_with_snapshot(snapshot, &log, &recovered)?;
         if self.ledger.written().is_kept_by(&found) {
-            return Ok(if is_newest { Fate::Detected } else { Fate::Harmless });
+            return Ok(if is_newest { FlipOutcome::Detected } else { FlipOutcome::Harmless });
         }
         let is_unproved =
-            |(path, places): &(PathBuf, Range<u64>)| *path == file.path && places.contains(&byte);
+            |(path, ranges): &(PathBuf, Range<u64>)| *path == file.path && ranges.contains(&byte);
         ensure!(
             self.unproved.iter().any(is_unproved),
             "cut although it is proved durable: {} of {}",
-            found.in_short(),
-            self.ledger.written().in_short(),
+            found.brief(),
+            self.ledger.written().brief(),
         );
         ensure!(recovered.repaired.is_some(), "a tail was cut, but recovery does not report it");
-        Ok(Fate::Cut)
+        Ok(FlipOutcome::Cut)
     }
 }
 
@@ -334,8 +334,8 @@ impl Writer {
         if self.chance.percent(10) {
             return Entry { id, kind: EntryKind::NoOp, payload: Vec::new().into() };
         }
-        let most = self.chance.pick(&[8, 100, 100, 300, 1500]);
-        let length = self.chance.index(most);
+        let max_len = self.chance.pick(&[8, 100, 100, 300, 1500]);
+        let length = self.chance.index(max_len);
         let payload = (0..length).map(|_| self.chance.seed().to_le_bytes()[0]).collect::<Vec<_>>();
         Entry { id, kind: EntryKind::Normal, payload: payload.into() }
     }

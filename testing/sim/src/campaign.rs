@@ -76,11 +76,11 @@ pub(super) fn play(
     let outcome = Mutex::new((Totals::default(), None::<Failure>));
     let work = || {
         while !stop.load(Ordering::Relaxed) && !enough() {
-            let place = next.fetch_add(1, Ordering::Relaxed);
-            if place >= seeds {
+            let pos = next.fetch_add(1, Ordering::Relaxed);
+            if pos >= seeds {
                 return;
             }
-            let scenario = scenario_of(first + place);
+            let scenario = scenario_of(first + pos);
             let result = attempt(&scenario, &mut Trace::hashed());
             let mut outcome = outcome.lock().expect("nobody panics while adding up");
             match result {
@@ -105,7 +105,7 @@ pub(super) fn play(
 }
 
 /// The most rounds of shortening, each of which tries every reduction.
-const MOST_ROUNDS: usize = 10;
+const MAX_ROUNDS: usize = 10;
 
 /// Removes whatever a failing scenario does not need in order to fail: kinds of faults, network disturbances,
 /// nodes, time.
@@ -114,13 +114,13 @@ const MOST_ROUNDS: usize = 10;
 pub(super) fn shorten(failure: Failure) -> Failure {
     let mut best = failure;
     // Some things can be removed only once another is gone.
-    for _ in 0..MOST_ROUNDS {
-        let before = best.scenario.differences(&Scenario::of_seed(best.scenario.seed));
+    for _ in 0..MAX_ROUNDS {
+        let before = best.scenario.diff(&Scenario::from_seed(best.scenario.seed));
         for smaller in smaller_than(&best.scenario) {
             try_out(&mut best, smaller);
         }
         shorten_time(&mut best);
-        if best.scenario.differences(&Scenario::of_seed(best.scenario.seed)) == before {
+        if best.scenario.diff(&Scenario::from_seed(best.scenario.seed)) == before {
             break;
         }
     }
@@ -166,7 +166,7 @@ fn smaller_than(scenario: &Scenario) -> Vec<Change> {
 fn try_out(best: &mut Failure, change: Change) {
     let mut scenario = best.scenario.clone();
     change(&mut scenario);
-    if scenario.differences(&best.scenario).is_empty() {
+    if scenario.diff(&best.scenario).is_empty() {
         return;
     }
     if let Err(what) = attempt(&scenario, &mut Trace::hashed()) {

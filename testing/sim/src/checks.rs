@@ -31,18 +31,18 @@ use super::{Violation, ensure};
 use lograft_kv::{Command, KeyRange, Store};
 use lograft_node::{Node, SnapshotOrder};
 use lograft_raft::NoTerm;
-use lograft_storage::database::DatabaseHeader;
+use lograft_storage::snapshot::SnapshotHeader;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, Member, NodeId, Term};
 
 use configurations::Configurations;
-pub(super) use leaving::{Leaving, Named};
+pub(super) use leaving::{Named, Outgoing};
 
 /// A committed entry.
 #[derive(Debug)]
 struct Committed {
     entry: Entry,
     /// The term in which it was first reported committed.
-    said_in: Term,
+    reported_in: Term,
 }
 
 /// What a node last reported in this life.
@@ -94,7 +94,7 @@ pub(super) struct Checks {
     /// By applied index.
     hashes: BTreeMap<LogIndex, u128>,
     /// The headers of database files, by database index. Every node writes the same one.
-    files: BTreeMap<LogIndex, DatabaseHeader>,
+    files: BTreeMap<LogIndex, SnapshotHeader>,
     last_seen: BTreeMap<NodeId, LastSeen>,
     bounds: Bounds,
     pub(super) model: Model,
@@ -128,8 +128,7 @@ impl Checks {
         let header = &order.header;
         let known = self.files.entry(header.last.index).or_insert_with(|| header.clone());
         ensure!(known == header, "a database file {header:?}, but elsewhere {known:?}");
-        let term =
-            usize::try_from(header.last.index.get() - 1).ok().and_then(|place| self.committed.get(place));
+        let term = usize::try_from(header.last.index.get() - 1).ok().and_then(|pos| self.committed.get(pos));
         ensure!(
             term.is_some_and(|committed| committed.entry.id == header.last),
             "a database file covers {}, which is not committed",
@@ -176,8 +175,8 @@ impl Checks {
     }
 
     /// A node begins a new life, in this data directory.
-    pub(super) fn born(&mut self, node: NodeId, incarnation: u64) {
-        self.configurations.born(node, incarnation);
+    pub(super) fn record_start(&mut self, node: NodeId, incarnation: u64) {
+        self.configurations.record_start(node, incarnation);
         self.last_seen.insert(node, LastSeen::default());
     }
 
@@ -217,7 +216,7 @@ impl Checks {
     /// Checks a node after its turn. `disks` are those of all nodes.
     pub(super) fn after_turn(
         &mut self,
-        life: u64,
+        generation: u64,
         node: &Node,
         disks: &Disks<'_>,
         clients: &mut Clients,
@@ -241,9 +240,9 @@ impl Checks {
         if raft.is_leader() && seen.led != Some(raft.term()) {
             seen.led = Some(raft.term());
             seen.matched.clear();
-            self.elected(life, node, log)?;
+            self.elected(generation, node, log)?;
         }
-        self.believes(node, disks)?;
+        self.check_durability_claims(node, disks)?;
         if raft.commit().get() >= first_new {
             let counted = self.in_force_since(since, log.last())?;
             for index in first_new..=raft.commit().get() {
@@ -265,13 +264,13 @@ impl Checks {
 
     /// Checks what a node believes to be durable: on its own disk and, if it leads, on those of its peers. Also checks
     /// what it has in flight.
-    fn believes(&mut self, node: &Node, disks: &Disks<'_>) -> Result<(), Violation> {
+    fn check_durability_claims(&mut self, node: &Node, disks: &Disks<'_>) -> Result<(), Violation> {
         let raft = node.raft();
         // Entries that the log no longer holds were committed.
         let committed = &self.committed;
         let term_of = |index: LogIndex| {
-            let place = usize::try_from(index.get().checked_sub(1)?).ok()?;
-            committed.get(place).map(|committed| committed.entry.id.term)
+            let pos = usize::try_from(index.get().checked_sub(1)?).ok()?;
+            committed.get(pos).map(|committed| committed.entry.id.term)
         };
         let id_at = |index| {
             let term = raft.term_at(index).ok().or_else(|| term_of(index));
@@ -306,9 +305,9 @@ impl Checks {
         Ok(())
     }
 
-    fn elected(&mut self, life: u64, node: &Node, log: &Image) -> Result<(), Violation> {
+    fn elected(&mut self, generation: u64, node: &Node, log: &Image) -> Result<(), Violation> {
         let raft = node.raft();
-        let elected = (raft.id(), life);
+        let elected = (raft.id(), generation);
         let leader = *self.leaders.entry(raft.term()).or_insert(elected);
         ensure!(leader == elected, "a second leader in term {}: the first was {leader:?}", raft.term());
         let committed = log.entry(raft.commit()).map_or(log.log_start(), |entry| entry.id);
@@ -324,10 +323,10 @@ impl Checks {
             let has = matches!(raft.term_at(id.index), Ok(term) if term == id.term)
                 || raft.term_at(id.index) == Err(NoTerm::Compacted);
             ensure!(
-                has || committed.said_in >= raft.term(),
+                has || committed.reported_in >= raft.term(),
                 "the leader of term {} lacks entry {id}, which was committed in term {}",
                 raft.term(),
-                committed.said_in
+                committed.reported_in
             );
         }
         Ok(())
@@ -343,18 +342,18 @@ impl Checks {
         disks: &Disks<'_>,
         clients: &mut Clients,
     ) -> Result<(), Violation> {
-        let place = usize::try_from(index.get() - 1).expect("simulated logs are short");
+        let pos = usize::try_from(index.get() - 1).expect("simulated logs are short");
         let Some(entry) = log.entry(index) else {
             // A database file covers only what is committed.
-            let is_covered = index <= log.log_start().index && place < self.committed.len();
+            let is_covered = index <= log.log_start().index && pos < self.committed.len();
             ensure!(is_covered, "{index} is committed, but was never written here");
             return Ok(());
         };
-        if let Some(known) = self.committed.get(place) {
+        if let Some(known) = self.committed.get(pos) {
             ensure!(known.entry == *entry, "committed {entry:?}, but elsewhere {:?}", known.entry);
             return Ok(());
         }
-        ensure!(place == self.committed.len(), "{index} is committed before an entry that precedes it");
+        ensure!(pos == self.committed.len(), "{index} is committed before an entry that precedes it");
         let has_it = |node| {
             let durable = disks.get(&node).map(|disk| disk.durable());
             durable.is_some_and(|durable| {
@@ -373,9 +372,9 @@ impl Checks {
             self.model.apply(index, &command);
         }
         if entry.kind == EntryKind::Configuration {
-            self.pins_are_true(entry.id)?;
+            self.pins_are_valid(entry.id)?;
         }
-        self.committed.push(Committed { entry: entry.clone(), said_in: term });
+        self.committed.push(Committed { entry: entry.clone(), reported_in: term });
         Ok(())
     }
 }

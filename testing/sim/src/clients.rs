@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_kv::{
-    AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyRight, Once, Op, Operand,
-    Ordering, Outcome, Page, Refusal, Role, Selection, Signer, Sort, Txn,
+    AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyPermission, KeyRange, Op, Operand,
+    Ordering, Outcome, Page, Refusal, RequestId, Role, Selection, Sort, Txn, UserRef,
 };
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, Consistency, RequestError, ResponseBody};
 use lograft_types::{LeaseId, Revision};
 
-use super::history::{Deed, History, deeds};
+use super::history::{Action, History, actions};
 use super::model::Model;
 use super::scenario::Scenario;
 use super::{Violation, ensure};
@@ -35,7 +35,7 @@ struct OpenRequest {
 
 /// A request that has an id.
 #[derive(Debug)]
-struct Marked {
+struct IdentifiedRequest {
     /// The moment when it was first sent, and the newest revision that any client knew then.
     first_asked: (u64, Revision),
     command: Command,
@@ -53,9 +53,9 @@ pub(super) struct Clients {
     read_at: BTreeMap<usize, Revision>,
     waiting: BTreeMap<ClientToken, OpenRequest>,
     /// The newest revision in a linearizable response.
-    heard: Revision,
+    seen_revision: Revision,
     /// How often the rights have changed, as far as any client knows.
-    heard_changes: usize,
+    seen_auth_changes: usize,
     /// The values of all writes reported to have had no effect.
     refused: BTreeSet<Bytes>,
     /// Values that were committed.
@@ -63,7 +63,7 @@ pub(super) struct Clients {
     /// Revisions claimed by effective writes.
     claimed: BTreeSet<Revision>,
     /// The requests that have an id, each with the moment when it was first sent and its outcome, once that is known.
-    marked: BTreeMap<String, Marked>,
+    marked: BTreeMap<String, IdentifiedRequest>,
     /// Those that are to be sent again.
     again: Vec<Command>,
     /// Responses received, errors included.
@@ -82,8 +82,8 @@ impl Clients {
             history: History::default(),
             read_at: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            heard: Revision::EMPTY_STORE,
-            heard_changes: 0,
+            seen_revision: Revision::EMPTY_STORE,
+            seen_auth_changes: 0,
             refused: BTreeSet::new(),
             committed: BTreeSet::new(),
             claimed: BTreeSet::new(),
@@ -121,11 +121,11 @@ impl Clients {
 
     /// A client asks a node.
     pub(super) fn ask(&mut self, token: ClientToken, node: usize, request: ClientRequest) {
-        let (mut moment, mut floor) = (self.history.now(), self.heard);
+        let (mut moment, mut floor) = (self.history.now(), self.seen_revision);
         if let ClientRequest::Write(command) = &request {
-            let (_, command) = command.by();
-            if let Command::Once(once, _) = command {
-                let first = || Marked {
+            let (_, command) = command.split_user();
+            if let Command::Idempotent(once, _) = command {
+                let first = || IdentifiedRequest {
                     first_asked: (moment, floor),
                     command: command.clone(),
                     outcome: None,
@@ -135,10 +135,10 @@ impl Clients {
             }
             // The end of a lease deletes a key once, at any time, without a request.
             for key in attached(command) {
-                self.history.never_heard(&key, moment, None);
+                self.history.record_unknown(&key, moment, None);
             }
         }
-        let changes = self.heard_changes;
+        let changes = self.seen_auth_changes;
         self.waiting.insert(token, OpenRequest { node, request, floor, moment, changes });
     }
 
@@ -147,9 +147,9 @@ impl Clients {
         self.read_at.remove(&node);
         for (_, asked) in self.waiting.extract_if(.., |_, asked| asked.node == node) {
             let ClientRequest::Write(command) = &asked.request else { continue };
-            match command.by().1 {
-                command @ Command::Once(..) => self.again.push(command.clone()),
-                command => never_heard(&mut self.history, self.keys, asked.moment, command),
+            match command.split_user().1 {
+                command @ Command::Idempotent(..) => self.again.push(command.clone()),
+                command => record_unknown(&mut self.history, self.keys, asked.moment, command),
             }
         }
     }
@@ -157,52 +157,52 @@ impl Clients {
     /// Nobody sends anything again: the requests whose response was lost are never answered.
     pub(super) fn give_up(&mut self) {
         for marked in self.marked.values().filter(|marked| marked.outcome.is_none()) {
-            never_heard(&mut self.history, self.keys, marked.first_asked.0, &marked.command);
+            record_unknown(&mut self.history, self.keys, marked.first_asked.0, &marked.command);
         }
     }
 
     /// Draws a request. Once rights are checked, all kinds of users write.
     pub(super) fn draw(&mut self, token: ClientToken, model: &Model, scenario: &Scenario) -> ClientRequest {
-        if scenario.has_rights() && self.chance.percent(5) {
-            return self.draw_change_of_rights(model, scenario);
+        if scenario.has_auth() && self.chance.percent(5) {
+            return self.draw_auth_change(model, scenario);
         }
         match self.draw_any(token, model, scenario) {
-            ClientRequest::Write(command) if model.rights().enabled && !is_signed(&command) => {
+            ClientRequest::Write(command) if model.auth().enabled && !is_authenticated(&command) => {
                 // Whoever sends a request again is the same user.
-                let users = if let Command::Once(..) = command {
+                let users = if let Command::Idempotent(..) = command {
                     ["root"; 4]
                 } else {
                     ["root", "root", "some", "nobody"]
                 };
-                ClientRequest::Write(signed(command, self.chance.pick(&users)))
+                ClientRequest::Write(authenticated(command, self.chance.pick(&users)))
             }
             request => request,
         }
     }
 
     /// The next step to checked rights, or another change of them.
-    fn draw_change_of_rights(&mut self, model: &Model, scenario: &Scenario) -> ClientRequest {
-        let rights = model.rights();
+    fn draw_auth_change(&mut self, model: &Model, scenario: &Scenario) -> ClientRequest {
+        let auth = model.auth();
         let role = |keys, operator| Role { keys, operator, ..Role::default() };
-        let all = KeyRight { prefix: Bytes::new(), read: true, write: true };
+        let all = KeyPermission { prefix: Bytes::new(), read: true, write: true };
         let set_role = |name: &str, role| AccessChange::SetRole { name: name.to_owned(), role };
         let set_user = |name: &str, roles: &[&str]| {
             let roles = roles.iter().map(|role| (*role).to_owned()).collect();
             AccessChange::SetUser { name: name.to_owned(), roles }
         };
-        let change = if !rights.roles.contains_key("all") {
+        let change = if !auth.roles.contains_key("all") {
             set_role("all", role(vec![all], true))
-        } else if !rights.users.contains_key("root") {
+        } else if !auth.users.contains_key("root") {
             set_user("root", &["all"])
-        } else if !rights.enabled {
+        } else if !auth.enabled {
             AccessChange::Enable
-        } else if !rights.roles.contains_key("some") || self.chance.percent(50) {
-            let mut right = || KeyRight {
+        } else if !auth.roles.contains_key("some") || self.chance.percent(50) {
+            let mut permission = || KeyPermission {
                 prefix: key_of(self.chance.below(scenario.keys)),
                 read: self.chance.percent(50),
                 write: self.chance.percent(70),
             };
-            set_role("some", role(vec![right(), right()], false))
+            set_role("some", role(vec![permission(), permission()], false))
         } else {
             match self.chance.below(10) {
                 0 => AccessChange::Disable,
@@ -211,14 +211,14 @@ impl Clients {
             }
         };
         let command = Command::Access(change);
-        ClientRequest::Write(if rights.enabled { signed(command, "root") } else { command })
+        ClientRequest::Write(if auth.enabled { authenticated(command, "root") } else { command })
     }
 
     /// The token makes the values of all Sets different.
     fn draw_any(&mut self, token: ClientToken, model: &Model, scenario: &Scenario) -> ClientRequest {
         if !self.again.is_empty() && self.chance.percent(20) {
-            let place = self.chance.index(self.again.len());
-            return ClientRequest::Write(self.again.swap_remove(place));
+            let pos = self.chance.index(self.again.len());
+            return ClientRequest::Write(self.again.swap_remove(pos));
         }
         let key = key_of(self.chance.below(scenario.keys));
         let consistency =
@@ -239,9 +239,9 @@ impl Clients {
             88..93 => ClientRequest::List { selection: Box::new(self.draw_selection(&key)), consistency },
             93..96 => ClientRequest::View { consistency },
             // A stranger tries to end a lease on which somebody may rely.
-            96 if model.rights().enabled => {
+            96 if model.auth().enabled => {
                 let lease = model.leases().keys().next().copied().unwrap_or(LeaseId::new(1));
-                ClientRequest::Write(signed(Command::Revoke { lease, granted: None }, "some"))
+                ClientRequest::Write(authenticated(Command::Revoke { lease, granted: None }, "some"))
             }
             _ => ClientRequest::Barrier,
         }
@@ -290,8 +290,11 @@ impl Clients {
         if self.chance.percent(50) {
             return ClientRequest::Write(command);
         }
-        let issued = Some(self.heard).filter(|_| self.chance.percent(50));
-        ClientRequest::Write(Command::Once(Once { id: token.0.to_string(), issued }, Box::new(command)))
+        let issued = Some(self.seen_revision).filter(|_| self.chance.percent(50));
+        ClientRequest::Write(Command::Idempotent(
+            RequestId { id: token.0.to_string(), issued },
+            Box::new(command),
+        ))
     }
 
     /// A Set whose value no other request writes.
@@ -318,7 +321,7 @@ impl Clients {
 
     /// An entry was committed.
     pub(super) fn committed(&mut self, command: &Command) -> Result<(), Violation> {
-        if let Command::Once(once, _) = command.by().1 {
+        if let Command::Idempotent(once, _) = command.split_user().1 {
             // One that comes again must have no effect: the model says what the store must hold.
             let marked = self.marked.get_mut(&once.id).expect("a client has sent it");
             if std::mem::replace(&mut marked.is_committed, true) {
@@ -365,7 +368,7 @@ impl Clients {
         let true_here = match (&asked.request, &answer.body) {
             (ClientRequest::Write(command), ResponseBody::Applied(outcome)) => {
                 self.acknowledged += 1;
-                if !self.is_again(command, outcome)? {
+                if !self.is_replayed_outcome(command, outcome)? {
                     self.check_claim(asked, &outcome.effect, at)?;
                 }
                 at == outcome.revision && model.explains(command, outcome)
@@ -392,17 +395,17 @@ impl Clients {
             _ => false,
         };
         ensure!(true_here, "{asked:?} was answered with a state that never existed: {answer:?}");
-        let Some(changes) = model.age_of(answer.guard.as_deref()) else {
+        let Some(changes) = model.age_of(answer.auth_state.as_deref()) else {
             return Err(Violation::new(format!(
                 "{asked:?} was answered with rights that never were: {answer:?}"
             )));
         };
         if let (ClientRequest::Write(command), ResponseBody::Applied(outcome)) =
             (&asked.request, &answer.body)
-            && matches!(command.by().1, Command::Access(_))
+            && matches!(command.split_user().1, Command::Access(_))
             && outcome.effect == Effect::Noted
         {
-            self.heard_changes = self.heard_changes.max(model.first_age_of(command));
+            self.seen_auth_changes = self.seen_auth_changes.max(model.first_age_of(command));
         }
         let is_read = !matches!(asked.request, ClientRequest::Write(_));
         ensure!(
@@ -417,14 +420,14 @@ impl Clients {
         }
         if is_linearizable(&asked.request) {
             ensure!(at >= asked.floor, "{asked:?} was answered with a stale revision: {answer:?}");
-            self.heard = self.heard.max(at);
+            self.seen_revision = self.seen_revision.max(at);
         }
         Ok(())
     }
 
     /// Whether an earlier response to the same request has told this outcome.
-    fn is_again(&self, command: &Command, outcome: &Outcome) -> Result<bool, Violation> {
-        let Command::Once(once, _) = command.by().1 else { return Ok(false) };
+    fn is_replayed_outcome(&self, command: &Command, outcome: &Outcome) -> Result<bool, Violation> {
+        let Command::Idempotent(once, _) = command.split_user().1 else { return Ok(false) };
         if is_denied(&outcome.effect) {
             return Ok(true);
         }
@@ -438,7 +441,7 @@ impl Clients {
 
     fn remember(&mut self, asked: &OpenRequest, reply: &ResponseBody) {
         if let (ClientRequest::Write(command), ResponseBody::Applied(outcome)) = (&asked.request, reply)
-            && let command @ Command::Once(once, _) = command.by().1
+            && let command @ Command::Idempotent(once, _) = command.split_user().1
             && !is_denied(&outcome.effect)
         {
             let marked = self.marked.get_mut(&once.id).expect("a client has sent it");
@@ -451,14 +454,14 @@ impl Clients {
         }
         match (&asked.request, reply) {
             (ClientRequest::Write(command), ResponseBody::Applied(outcome)) => {
-                let heard = self.history.now();
-                for (key, deed) in deeds(command, &outcome.effect) {
-                    self.history.heard_at(heard, &key, asked.moment, deed);
+                let responded = self.history.now();
+                for (key, action) in actions(command, &outcome.effect) {
+                    self.history.record_at(responded, &key, asked.moment, action);
                 }
             }
             (ClientRequest::Get { key, consistency: Consistency::Linearizable }, ResponseBody::Got(got)) => {
                 let value = got.as_ref().map(|got| got.stored.value.clone());
-                self.history.heard(key, asked.moment, Deed::Read(value));
+                self.history.record(key, asked.moment, Action::Read(value));
             }
             (ClientRequest::List { selection, .. }, ResponseBody::Listed(page))
                 if is_linearizable(&asked.request) && selection.sort == Sort::Key && !selection.reverse =>
@@ -475,18 +478,23 @@ impl Clients {
     /// Records that a List has read every key in its range, both those it returned and those it did not.
     fn remember_list(&mut self, moment: u64, selection: &Selection, page: &Page) {
         let last = page.items.last().map(|item| &item.key);
-        let heard = self.history.now();
-        for place in 0..self.keys {
-            let key = key_of(place);
+        let responded = self.history.now();
+        for pos in 0..self.keys {
+            let key = key_of(pos);
             if !selection.range.contains(&key) || (page.more && Some(&key) > last) {
                 continue;
             }
             match page.items.iter().find(|item| item.key == key) {
                 Some(_) if selection.keys_only => {}
                 Some(item) => {
-                    self.history.heard_at(heard, &key, moment, Deed::Read(Some(item.stored.value.clone())));
+                    self.history.record_at(
+                        responded,
+                        &key,
+                        moment,
+                        Action::Read(Some(item.stored.value.clone())),
+                    );
                 }
-                None => self.history.heard_at(heard, &key, moment, Deed::Read(None)),
+                None => self.history.record_at(responded, &key, moment, Action::Read(None)),
             }
         }
     }
@@ -507,13 +515,13 @@ impl Clients {
             ensure!(!unknown, "{asked:?} is a read, but its outcome is called unknown");
             return Ok(());
         };
-        if let command @ Command::Once(..) = command.by().1 {
+        if let command @ Command::Idempotent(..) = command.split_user().1 {
             self.again.push(command.clone());
             return Ok(());
         }
         let unknown = matches!(error, RequestError::UnknownOutcome { .. });
         if unknown {
-            never_heard(&mut self.history, self.keys, asked.moment, command);
+            record_unknown(&mut self.history, self.keys, asked.moment, command);
             return Ok(());
         }
         for value in writes(command, self.keys).into_iter().filter_map(|(_, value)| value) {
@@ -527,26 +535,26 @@ impl Clients {
 /// Whether a response does not say what the request did: it was refused because of its user, which it may not be when it
 /// comes again, or the response was too long to be remembered.
 fn is_denied(effect: &Effect) -> bool {
-    matches!(effect, Effect::Refused(Refusal::Nobody | Refusal::Forbidden | Refusal::TooOld { .. }))
+    matches!(effect, Effect::Refused(Refusal::Unauthenticated | Refusal::Forbidden | Refusal::TooOld { .. }))
 }
 
-pub(super) fn is_signed(command: &Command) -> bool {
-    matches!(command, Command::By(..))
+pub(super) fn is_authenticated(command: &Command) -> bool {
+    matches!(command, Command::Authenticated(..))
 }
 
 /// A command on behalf of a user.
-pub(super) fn signed(command: Command, user: &str) -> Command {
-    Command::By(Signer::User(user.to_owned()), Box::new(command))
+pub(super) fn authenticated(command: Command, user: &str) -> Command {
+    Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command))
 }
 
-fn key_of(place: u64) -> Bytes {
-    Bytes::from(format!("k{place}"))
+fn key_of(pos: u64) -> Bytes {
+    Bytes::from(format!("k{pos}"))
 }
 
 /// A client never learns the outcome of this command.
-fn never_heard(history: &mut History, keys: u64, moment: u64, command: &Command) {
+fn record_unknown(history: &mut History, keys: u64, moment: u64, command: &Command) {
     for (key, value) in writes(command, keys) {
-        history.never_heard(&key, moment, value);
+        history.record_unknown(&key, moment, value);
     }
 }
 
@@ -556,8 +564,8 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
         Command::Set { key, value, .. } => vec![(key.clone(), Some(value.clone()))],
         Command::Delete { key, .. } => vec![(key.clone(), None)],
         Command::Txn(txn) => writes_of(txn, keys),
-        Command::Once(_, command) | Command::By(_, command) => writes(command, keys),
-        Command::Forget { .. }
+        Command::Idempotent(_, command) | Command::Authenticated(_, command) => writes(command, keys),
+        Command::CompactTombstones { .. }
         | Command::Bump { .. }
         | Command::Grant { .. }
         | Command::Revoke { .. }
@@ -568,7 +576,7 @@ fn writes(command: &Command, keys: u64) -> Vec<(Bytes, Option<Bytes>)> {
 
 /// The keys that a command attaches to leases. Only holders of leases do that, and they use no other operation.
 fn attached(command: &Command) -> Vec<Bytes> {
-    let Command::Txn(txn) = command.by().1 else { return Vec::new() };
+    let Command::Txn(txn) = command.split_user().1 else { return Vec::new() };
     let attached = txn.success.iter().filter_map(|operation| match operation {
         Op::Set { key, lease: Attachment::To(_), .. } => Some(key.clone()),
         _ => None,
@@ -597,7 +605,7 @@ fn everything() -> Selection {
 fn is_linearizable(request: &ClientRequest) -> bool {
     match request {
         // The response may be that of the first time.
-        ClientRequest::Write(command) => !matches!(command.by().1, Command::Once(..)),
+        ClientRequest::Write(command) => !matches!(command.split_user().1, Command::Idempotent(..)),
         ClientRequest::Barrier | ClientRequest::WasDone(_) => true,
         ClientRequest::Lease { .. }
         | ClientRequest::HandOver { .. }

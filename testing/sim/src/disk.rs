@@ -21,10 +21,10 @@ use super::scenario::Scenario;
 use super::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
-mod databases;
+mod snapshots;
 
-pub(super) use databases::Step;
-use databases::{Files, Opened};
+pub(super) use snapshots::Step;
+use snapshots::{Files, Opened};
 
 /// The directory of the log on each disk.
 const DIR: &str = "/sim";
@@ -59,7 +59,7 @@ pub(super) struct Disk {
     /// The last write went into a new segment.
     has_rolled: bool,
     /// The last entry that was there when all were dropped.
-    forgotten: LogIndex,
+    dropped: LogIndex,
 }
 
 impl Disk {
@@ -82,7 +82,7 @@ impl Disk {
             persisted: WriteSeq::ZERO,
             cache_survived: false,
             has_rolled: false,
-            forgotten: LogIndex::ZERO,
+            dropped: LogIndex::ZERO,
         }
     }
 
@@ -137,11 +137,11 @@ impl Disk {
     /// Loads the newest database file, recovers the log, and checks the result against what was written.
     pub(super) fn open(&mut self) -> Result<(StartState, RecoveredLog, LogReport), Violation> {
         let opened = self.open_all(&self.os);
-        let (database, Opened { log, recovered }, refused) =
+        let (snapshot, Opened { log, recovered }, refused) =
             opened.map_err(|error| Violation::new(format!("the disk does not open: {error}")))?;
-        self.judge_database(&database, &refused)?;
-        self.ledger.covered(database.last());
-        let found = self.ledger.judge(&log, &recovered)?;
+        self.verify_snapshot(&snapshot, &refused)?;
+        self.ledger.covered(snapshot.last());
+        let found = self.ledger.verify(&log, &recovered)?;
         if self.cache_survived && !self.ledger.is_all_kept_by(&found) {
             return Err(Violation::new("the log of a killed process has lost part of what was written"));
         }
@@ -152,7 +152,7 @@ impl Disk {
         self.persisted = WriteSeq::ZERO;
         self.log = Some(log);
         self.prepare();
-        Ok((database, recovered, self.report(None)))
+        Ok((snapshot, recovered, self.report(None)))
     }
 
     pub(super) fn append(&mut self, write: &LogWrite) -> Result<(), LogError> {
@@ -162,7 +162,7 @@ impl Disk {
         let appended = self.log_mut().append_write(write);
         // An append flushes only a segment that has ended.
         self.has_rolled = self.os.counts().flushes > flushes;
-        if matches!(appended, Err(LogError::NoRoom { .. } | LogError::OutOfOrder(_))) {
+        if matches!(appended, Err(LogError::NoSpace { .. } | LogError::OutOfOrder(_))) {
             self.ledger.withdraw();
         }
         appended
@@ -215,7 +215,7 @@ impl Disk {
     }
 
     fn report(&self, failed: Option<LogFailure>) -> LogReport {
-        LogReport { persisted: self.persisted, failed, ..LogReport::of(self.log()) }
+        LogReport { persisted: self.persisted, failed, ..LogReport::from_log(self.log()) }
     }
 
     /// Cuts the power in the middle of a recovery, after `changes` changes of the disk.
@@ -241,10 +241,10 @@ impl Disk {
         let bit = chance.below(8 * within as u64);
         let copy = self.os.kill();
         copy.flip_bit(&path, bit);
-        let Ok((database, Opened { log, recovered }, _)) = self.open_all(&copy) else { return Ok(()) };
+        let Ok((snapshot, Opened { log, recovered }, _)) = self.open_all(&copy) else { return Ok(()) };
         let durable = self.ledger.durable();
-        let whole = Image::of(&log, &recovered).is_ok_and(|found| durable.is_kept_by(&found));
-        let reaches_back = recovered.log_start.index <= database.last().index;
+        let whole = Image::from_log(&log, &recovered).is_ok_and(|found| durable.is_kept_by(&found));
+        let reaches_back = recovered.log_start.index <= snapshot.last().index;
         ensure!(reaches_back, "bit {bit} of {} was flipped, and a gap was not noticed", path.display());
         ensure!(
             whole,
@@ -252,7 +252,7 @@ impl Disk {
             path.display(),
             recovered.hard_state,
             recovered.entries.len(),
-            durable.in_short(),
+            durable.brief(),
         );
         Ok(())
     }
@@ -286,8 +286,8 @@ impl Disk {
     }
 
     /// Drops all entries and keeps the term and the vote. The node must be down.
-    pub(super) fn forget_entries(&mut self) -> Result<(), Violation> {
-        self.forgotten = self.ledger.durable().last_index();
+    pub(super) fn drop_entries(&mut self) -> Result<(), Violation> {
+        self.dropped = self.ledger.durable().last_index();
         let kept = self.ledger.durable().without_entries();
         self.os = MemOs::new();
         self.ledger = Ledger::default();
@@ -296,8 +296,8 @@ impl Disk {
         let write =
             LogWrite { seq: WriteSeq::new(1), hard_state: Some(kept.hard_state), ..LogWrite::default() };
         let log = self.log_mut();
-        let forgotten = log.append_write(&write).and_then(|()| log.write_sync_marker());
-        forgotten.map_err(|error| Violation::new(format!("the entries cannot be dropped: {error}")))?;
+        let dropped = log.append_write(&write).and_then(|()| log.write_sync_marker());
+        dropped.map_err(|error| Violation::new(format!("the entries cannot be dropped: {error}")))?;
         self.ledger.recovered(kept);
         self.log = None;
         Ok(())
@@ -306,11 +306,11 @@ impl Disk {
     /// Whether a leader may rightly believe that this entry is durable here: it is, or it was before all were dropped. A
     /// response from then may still be on its way.
     pub(super) fn may_be_credited_with(&self, id: EntryId) -> bool {
-        self.durable().has(id) || id.index <= self.forgotten
+        self.durable().has(id) || id.index <= self.dropped
     }
 
     /// Whether its node was the only first member.
-    pub(super) fn has_founded_alone(&self) -> bool {
+    pub(super) fn has_bootstrapped_alone(&self) -> bool {
         self.members.len() == 1 && self.members[0].id == self.identity.node
     }
 

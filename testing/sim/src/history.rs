@@ -28,7 +28,7 @@ type Value = Option<Bytes>;
 
 /// What a client did to a key, as far as it knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum Action {
     /// A read returned this value.
     Read(Value),
     /// A write replaced one value with another.
@@ -38,49 +38,51 @@ pub(super) enum Deed {
 }
 
 /// What a write did to each key, by its response. The operations of a transaction ask for what was there before.
-pub(super) fn deeds(command: &Command, effect: &Effect) -> Vec<(Bytes, Deed)> {
+pub(super) fn actions(command: &Command, effect: &Effect) -> Vec<(Bytes, Action)> {
     let swap = |key: &Bytes, prev: Option<&VersionedValue>, to| {
-        vec![(key.clone(), Deed::Swap { from: prev.map(|prev| prev.value.clone()), to })]
+        vec![(key.clone(), Action::Swap { from: prev.map(|prev| prev.value.clone()), to })]
     };
     match (command, effect) {
-        (Command::Once(_, command) | Command::By(_, command), effect) => deeds(command, effect),
+        (Command::Idempotent(_, command) | Command::Authenticated(_, command), effect) => {
+            actions(command, effect)
+        }
         (Command::Set { key, value, .. }, Effect::Set { prev }) => {
             swap(key, prev.as_deref(), Some(value.clone()))
         }
         (Command::Delete { key, .. }, Effect::Deleted { prev }) => swap(key, prev.as_ref(), None),
-        (Command::Txn(txn), Effect::Txn(effect)) => deeds_of_txn(txn, effect),
+        (Command::Txn(txn), Effect::Txn(effect)) => txn_actions(txn, effect),
         // Its condition did not hold. A response to something else is found elsewhere.
         _ => Vec::new(),
     }
 }
 
-fn deeds_of_txn(txn: &Txn, effect: &TxnEffect) -> Vec<(Bytes, Deed)> {
+fn txn_actions(txn: &Txn, effect: &TxnEffect) -> Vec<(Bytes, Action)> {
     let operations = if effect.succeeded { &txn.success } else { &txn.failure };
     let held = |kv: &Option<KeyValue>| kv.as_ref().map(|kv| kv.stored.value.clone());
-    let mut deeds = Vec::new();
+    let mut actions = Vec::new();
     for (operation, effect) in operations.iter().zip(&effect.effects) {
         match (operation, effect) {
             (Op::Set { key, value, .. }, OpEffect::Set { prev }) => {
-                deeds.push((key.clone(), Deed::Swap { from: held(prev), to: value.clone() }));
+                actions.push((key.clone(), Action::Swap { from: held(prev), to: value.clone() }));
             }
             (Op::Delete { key, .. }, OpEffect::Deleted { prev, .. }) => {
-                deeds.push((key.clone(), Deed::Swap { from: held(prev), to: None }));
+                actions.push((key.clone(), Action::Swap { from: held(prev), to: None }));
             }
-            (Op::Get { key }, OpEffect::Got(found)) => deeds.push((key.clone(), Deed::Read(held(found)))),
+            (Op::Get { key }, OpEffect::Got(found)) => actions.push((key.clone(), Action::Read(held(found)))),
             (Op::DeleteRange { .. }, OpEffect::RangeDeleted { prev, .. }) => {
                 let gone = |item: &KeyValue| {
-                    (item.key.clone(), Deed::Swap { from: Some(item.stored.value.clone()), to: None })
+                    (item.key.clone(), Action::Swap { from: Some(item.stored.value.clone()), to: None })
                 };
-                deeds.extend(prev.iter().map(gone));
+                actions.extend(prev.iter().map(gone));
             }
-            (Op::Txn(txn), OpEffect::Txn(effect)) => deeds.extend(deeds_of_txn(txn, effect)),
+            (Op::Txn(txn), OpEffect::Txn(effect)) => actions.extend(txn_actions(txn, effect)),
             _ => {}
         }
     }
-    deeds
+    actions
 }
 
-impl Deed {
+impl Action {
     fn values(&self) -> Vec<&Value> {
         match self {
             Self::Read(value) | Self::Maybe { to: value } => vec![value],
@@ -89,13 +91,13 @@ impl Deed {
     }
 }
 
-/// A deed and its time, from `asked` to `heard`, on one clock for all clients.
+/// A deed and its time, from `asked` to `responded`, on one clock for all clients.
 #[derive(Clone, Debug)]
 struct Operation {
     asked: u64,
     /// `u64::MAX` if there was no response.
-    heard: u64,
-    deed: Deed,
+    responded: u64,
+    action: Action,
 }
 
 /// The histories of all keys.
@@ -113,19 +115,19 @@ impl History {
     }
 
     /// A client received a response now.
-    pub(super) fn heard(&mut self, key: &Bytes, asked: u64, deed: Deed) {
-        let heard = self.now();
-        self.heard_at(heard, key, asked, deed);
+    pub(super) fn record(&mut self, key: &Bytes, asked: u64, action: Action) {
+        let responded = self.now();
+        self.record_at(responded, key, asked, action);
     }
 
-    /// Records a client's response at the moment `heard`, which several keys may share.
-    pub(super) fn heard_at(&mut self, heard: u64, key: &Bytes, asked: u64, deed: Deed) {
-        self.keys.entry(key.clone()).or_default().push(Operation { asked, heard, deed });
+    /// Records a client's response at the moment `responded`, which several keys may share.
+    pub(super) fn record_at(&mut self, responded: u64, key: &Bytes, asked: u64, action: Action) {
+        self.keys.entry(key.clone()).or_default().push(Operation { asked, responded, action });
     }
 
     /// A client never learns the outcome of its write.
-    pub(super) fn never_heard(&mut self, key: &Bytes, asked: u64, to: Value) {
-        let operation = Operation { asked, heard: u64::MAX, deed: Deed::Maybe { to } };
+    pub(super) fn record_unknown(&mut self, key: &Bytes, asked: u64, to: Value) {
+        let operation = Operation { asked, responded: u64::MAX, action: Action::Maybe { to } };
         self.keys.entry(key.clone()).or_default().push(operation);
     }
 
@@ -133,7 +135,7 @@ impl History {
     pub(super) fn check(&self) -> Result<u64, Violation> {
         let mut given_up = 0;
         for (key, operations) in &self.keys {
-            match Search::of(operations).run() {
+            match Search::new(operations).run() {
                 Some(explained) => ensure!(
                     explained,
                     "the history of {key:?} is not linearizable: {:?}",
@@ -164,7 +166,7 @@ struct Search {
 #[derive(Clone, Copy)]
 struct Known {
     asked: u64,
-    heard: u64,
+    responded: u64,
     from: usize,
     to: usize,
     is_read: bool,
@@ -182,26 +184,26 @@ struct Step {
 }
 
 impl Search {
-    fn of(operations: &[Operation]) -> Self {
+    fn new(operations: &[Operation]) -> Self {
         let mut numbers = BTreeMap::from([(&None, 0)]);
         for operation in operations {
-            for value in operation.deed.values() {
+            for value in operation.action.values() {
                 let next = numbers.len();
                 numbers.entry(value).or_insert(next);
             }
         }
         let mut search = Self { known: Vec::new(), unknown: vec![Vec::new(); numbers.len()], unknowns: 0 };
-        for &Operation { asked, heard, ref deed } in operations {
-            let (from, to, is_read) = match deed {
-                Deed::Read(value) => (numbers[value], numbers[value], true),
-                Deed::Swap { from, to } => (numbers[from], numbers[to], false),
-                Deed::Maybe { to } => {
+        for &Operation { asked, responded, ref action } in operations {
+            let (from, to, is_read) = match action {
+                Action::Read(value) => (numbers[value], numbers[value], true),
+                Action::Swap { from, to } => (numbers[from], numbers[to], false),
+                Action::Maybe { to } => {
                     search.unknown[numbers[to]].push((asked, search.unknowns));
                     search.unknowns += 1;
                     continue;
                 }
             };
-            search.known.push(Known { asked, heard, from, to, is_read });
+            search.known.push(Known { asked, responded, from, to, is_read });
         }
         search.known.sort_by_key(|known| known.asked);
         search.unknown.iter_mut().for_each(|writes| writes.sort_unstable());
@@ -243,48 +245,48 @@ impl Search {
 
     /// Lists what may come next: every operation requested before the earliest response still to come.
     fn step(&self, done: Vec<u64>, left: usize, open: usize, state: usize) -> Step {
-        let open = (open..self.known.len()).find(|&place| !is_set(&done, place)).unwrap_or(self.known.len());
-        let mut first_heard = u64::MAX;
-        let mut places = Vec::new();
-        for place in (open..self.known.len()).filter(|&place| !is_set(&done, place)) {
-            if self.known[place].asked > first_heard {
+        let open = (open..self.known.len()).find(|&pos| !is_set(&done, pos)).unwrap_or(self.known.len());
+        let mut first_response = u64::MAX;
+        let mut indexes = Vec::new();
+        for pos in (open..self.known.len()).filter(|&pos| !is_set(&done, pos)) {
+            if self.known[pos].asked > first_response {
                 break;
             }
-            first_heard = first_heard.min(self.known[place].heard);
-            places.push(place);
+            first_response = first_response.min(self.known[pos].responded);
+            indexes.push(pos);
         }
         let mut candidates = Vec::new();
-        for place in places.into_iter().filter(|&place| self.known[place].asked < first_heard) {
-            let Known { from, is_read, .. } = self.known[place];
+        for pos in indexes.into_iter().filter(|&pos| self.known[pos].asked < first_response) {
+            let Known { from, is_read, .. } = self.known[pos];
             if from != state {
-                let before = self.unknown_that_leaves(from, first_heard, &done);
-                candidates.extend(before.map(|before| (place, Some(before))));
+                let before = self.unknown_that_leaves(from, first_response, &done);
+                candidates.extend(before.map(|before| (pos, Some(before))));
             } else if is_read {
-                candidates = vec![(place, None)];
+                candidates = vec![(pos, None)];
                 break;
             } else {
-                candidates.push((place, None));
+                candidates.push((pos, None));
             }
         }
         // The last candidate is tried first: one that needs no unknown write, then the one answered first.
         candidates
-            .sort_by_key(|&(place, before)| (before.is_none(), std::cmp::Reverse(self.known[place].heard)));
+            .sort_by_key(|&(pos, before)| (before.is_none(), std::cmp::Reverse(self.known[pos].responded)));
         Step { done, left, open, candidates }
     }
 
     /// The first unused unknown write of this value requested before `by`. It is as good as any later one.
     fn unknown_that_leaves(&self, value: usize, by: u64, done: &[u64]) -> Option<usize> {
         let mut asked = self.unknown[value].iter().take_while(|(asked, _)| *asked < by);
-        asked.find(|(_, place)| !is_set(done, self.known.len() + place)).map(|(_, place)| *place)
+        asked.find(|(_, pos)| !is_set(done, self.known.len() + pos)).map(|(_, pos)| *pos)
     }
 }
 
-fn set(bits: &mut [u64], place: usize) {
-    bits[place / 64] |= 1 << (place % 64);
+fn set(bits: &mut [u64], pos: usize) {
+    bits[pos / 64] |= 1 << (pos % 64);
 }
 
-fn is_set(bits: &[u64], place: usize) -> bool {
-    bits[place / 64] >> (place % 64) & 1 == 1
+fn is_set(bits: &[u64], pos: usize) -> bool {
+    bits[pos / 64] >> (pos % 64) & 1 == 1
 }
 
 #[cfg(test)]
@@ -295,41 +297,45 @@ mod tests {
         Some(Bytes::from_static(text.as_bytes()))
     }
 
-    fn is_linearizable(operations: &[(u64, u64, Deed)]) -> bool {
+    fn is_linearizable(operations: &[(u64, u64, Action)]) -> bool {
         let operations = operations.iter().cloned();
         let operations: Vec<_> =
-            operations.map(|(asked, heard, deed)| Operation { asked, heard, deed }).collect();
-        Search::of(&operations).run().expect("the search is short")
+            operations.map(|(asked, responded, action)| Operation { asked, responded, action }).collect();
+        Search::new(&operations).run().expect("the search is short")
     }
 
     #[test]
-    fn a_read_that_overlaps_a_write_may_hear_either_value() {
-        let write = (1, 4, Deed::Swap { from: None, to: value("a") });
-        assert!(is_linearizable(&[write.clone(), (2, 3, Deed::Read(None))]));
-        assert!(is_linearizable(&[write, (2, 3, Deed::Read(value("a")))]));
+    fn a_read_that_overlaps_a_write_may_return_either_value() {
+        let write = (1, 4, Action::Swap { from: None, to: value("a") });
+        assert!(is_linearizable(&[write.clone(), (2, 3, Action::Read(None))]));
+        assert!(is_linearizable(&[write, (2, 3, Action::Read(value("a")))]));
     }
 
     #[test]
-    fn a_read_after_a_write_must_not_hear_the_past() {
-        let write = (1, 2, Deed::Swap { from: None, to: value("a") });
-        assert!(!is_linearizable(&[write, (3, 4, Deed::Read(None))]));
+    fn a_read_after_a_write_must_not_be_stale() {
+        let write = (1, 2, Action::Swap { from: None, to: value("a") });
+        assert!(!is_linearizable(&[write, (3, 4, Action::Read(None))]));
     }
 
     #[test]
     fn a_lost_write_is_found_by_what_the_next_one_replaced() {
         let (a, b) = (value("a"), value("b"));
-        let first = (1, 2, Deed::Swap { from: None, to: a.clone() });
-        assert!(!is_linearizable(&[first.clone(), (3, 4, Deed::Swap { from: None, to: b.clone() })]));
-        assert!(is_linearizable(&[first, (3, 4, Deed::Swap { from: a, to: b })]));
+        let first = (1, 2, Action::Swap { from: None, to: a.clone() });
+        assert!(!is_linearizable(&[first.clone(), (3, 4, Action::Swap { from: None, to: b.clone() })]));
+        assert!(is_linearizable(&[first, (3, 4, Action::Swap { from: a, to: b })]));
     }
 
     #[test]
     fn an_unknown_write_may_happen_late_or_never_but_not_before_it_was_asked_nor_twice() {
-        let never = (3, u64::MAX, Deed::Maybe { to: value("a") });
-        assert!(is_linearizable(&[never.clone(), (4, 5, Deed::Read(None)), (6, 7, Deed::Read(None))]));
-        assert!(is_linearizable(&[never.clone(), (4, 5, Deed::Read(None)), (6, 7, Deed::Read(value("a")))]));
-        assert!(!is_linearizable(&[never.clone(), (1, 2, Deed::Read(value("a")))]));
-        let back = [never, (4, 5, Deed::Read(value("a"))), (6, 7, Deed::Read(None))];
+        let never = (3, u64::MAX, Action::Maybe { to: value("a") });
+        assert!(is_linearizable(&[never.clone(), (4, 5, Action::Read(None)), (6, 7, Action::Read(None))]));
+        assert!(is_linearizable(&[
+            never.clone(),
+            (4, 5, Action::Read(None)),
+            (6, 7, Action::Read(value("a")))
+        ]));
+        assert!(!is_linearizable(&[never.clone(), (1, 2, Action::Read(value("a")))]));
+        let back = [never, (4, 5, Action::Read(value("a"))), (6, 7, Action::Read(None))];
         assert!(!is_linearizable(&back), "no client deleted it");
     }
 }

@@ -17,11 +17,11 @@ pub(super) fn in_order<T: Send>(
     let taking = Mutex::new((take, BTreeMap::new(), 0_u64));
     let worker = || {
         while !enough.load(Ordering::Relaxed) {
-            let place = next.fetch_add(1, Ordering::Relaxed);
-            let outcome = work(place);
+            let pos = next.fetch_add(1, Ordering::Relaxed);
+            let outcome = work(pos);
             let mut taking = taking.lock().expect("nobody panics while taking");
             let (take, early, wanted) = &mut *taking;
-            early.insert(place, outcome);
+            early.insert(pos, outcome);
             while let Some(outcome) = early.remove(wanted) {
                 if enough.load(Ordering::Relaxed) {
                     return;
@@ -50,13 +50,13 @@ mod tests {
             let mut taken = Vec::new();
             in_order(
                 jobs,
-                |place| place * place,
-                |place, outcome| {
-                    taken.push((place, outcome));
-                    if place == 6 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                |pos| pos * pos,
+                |pos, outcome| {
+                    taken.push((pos, outcome));
+                    if pos == 6 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                 },
             );
-            assert_eq!(taken, (0..=6).map(|place| (place, place * place)).collect::<Vec<_>>());
+            assert_eq!(taken, (0..=6).map(|pos| (pos, pos * pos)).collect::<Vec<_>>());
         }
     }
 }

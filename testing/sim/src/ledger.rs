@@ -20,7 +20,7 @@ pub(super) struct Image {
 
 impl Image {
     /// The contents of an opened log.
-    pub(super) fn of<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Result<Self, Violation> {
+    pub(super) fn from_log<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Result<Self, Violation> {
         let &RecoveredLog { hard_state, log_start, .. } = recovered;
         let entries = match recovered.entries.last() {
             Some(last) => log.reader().read(log_start.index.next(), last.id.index, usize::MAX),
@@ -38,8 +38,8 @@ impl Image {
     }
 
     pub(super) fn entry(&self, index: LogIndex) -> Option<&Entry> {
-        let place = index.distance_from(self.log_start.index)?.checked_sub(1)?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let pos = index.distance_from(self.log_start.index)?.checked_sub(1)?;
+        self.entries.get(usize::try_from(pos).ok()?)
     }
 
     /// The same term and vote, and no entries.
@@ -69,15 +69,15 @@ impl Image {
         before.and_then(|before| self.entries.get(before..)).unwrap_or_default()
     }
 
-    /// This log after a start that finds a database file up to `database`. The start finishes an interrupted install.
-    fn fitted(mut self, database: EntryId) -> Self {
-        if database == EntryId::ORIGIN || self.holds(database) {
+    /// This log after a start that finds a database file up to `snapshot`. The start finishes an interrupted install.
+    fn fitted(mut self, snapshot: EntryId) -> Self {
+        if snapshot == EntryId::ORIGIN || self.holds(snapshot) {
             return self;
         }
-        if self.hard_state.term < database.term {
-            self.hard_state = HardState { term: database.term, vote: None };
+        if self.hard_state.term < snapshot.term {
+            self.hard_state = HardState { term: snapshot.term, vote: None };
         }
-        Self { hard_state: self.hard_state, log_start: database, entries: Vec::new() }
+        Self { hard_state: self.hard_state, log_start: snapshot, entries: Vec::new() }
     }
 
     /// Whether the log holds this entry, or begins after it: then a database file covers it.
@@ -103,9 +103,9 @@ impl Image {
     }
 
     fn put(&mut self, entry: &Entry) {
-        let place = entry.id.index.distance_from(self.log_start.index).and_then(|place| place.checked_sub(1));
-        let place = place.and_then(|place| usize::try_from(place).ok());
-        self.entries.truncate(place.expect("entries come after the log start"));
+        let pos = entry.id.index.distance_from(self.log_start.index).and_then(|pos| pos.checked_sub(1));
+        let pos = pos.and_then(|pos| usize::try_from(pos).ok());
+        self.entries.truncate(pos.expect("entries come after the log start"));
         self.entries.push(entry.clone());
     }
 
@@ -149,7 +149,7 @@ pub(super) struct Ledger {
     written: Image,
     unflushed: VecDeque<LogWrite>,
     /// A durable database file covers the entries up to this one.
-    database: EntryId,
+    snapshot: EntryId,
     /// Newer database files that may or may not have their names.
     unsure: Vec<EntryId>,
     /// The database file before that one, if the log reaches back to it.
@@ -185,42 +185,42 @@ impl Ledger {
     }
 
     /// A database file up to this entry has its name, durably.
-    pub(super) fn covered(&mut self, database: EntryId) {
-        if database != self.database {
-            self.older = (self.database != EntryId::ORIGIN).then_some(self.database);
+    pub(super) fn covered(&mut self, snapshot: EntryId) {
+        if snapshot != self.snapshot {
+            self.older = (self.snapshot != EntryId::ORIGIN).then_some(self.snapshot);
         }
-        self.database = database;
-        self.committed = self.committed.max(database.index);
+        self.snapshot = snapshot;
+        self.committed = self.committed.max(snapshot.index);
     }
 
     /// From now on a database file may have its name. Until [`Self::covered`], it may or may not survive a crash.
-    pub(super) fn naming(&mut self, database: EntryId) {
-        self.unsure.push(database);
+    pub(super) fn naming(&mut self, snapshot: EntryId) {
+        self.unsure.push(snapshot);
     }
 
     /// The same as [`Self::covered`], but the log need not reach back to any older file.
-    pub(super) fn installed(&mut self, database: EntryId) {
-        self.covered(database);
+    pub(super) fn installed(&mut self, snapshot: EntryId) {
+        self.covered(snapshot);
         self.older = None;
     }
 
     /// A start has found this database file to be the newest, and a log that begins after `log_start`.
-    pub(super) fn believed(&mut self, database: EntryId, log_start: LogIndex) {
-        if database != self.database {
-            self.installed(database);
+    pub(super) fn record_recovery(&mut self, snapshot: EntryId, log_start: LogIndex) {
+        if snapshot != self.snapshot {
+            self.installed(snapshot);
         }
         self.older = self.older.filter(|older| older.index >= log_start);
         self.unsure.clear();
     }
 
     /// Whether a start may find this database file to be the newest.
-    pub(super) fn may_find(&self, database: EntryId) -> bool {
-        let is_newer = database.index > self.database.index;
-        database == self.database || is_newer && self.unsure.contains(&database)
+    pub(super) fn may_find(&self, snapshot: EntryId) -> bool {
+        let is_newer = snapshot.index > self.snapshot.index;
+        snapshot == self.snapshot || is_newer && self.unsure.contains(&snapshot)
     }
 
     /// The database file before the newest one, if the log reaches back to it.
-    pub(super) fn older_database(&self) -> Option<EntryId> {
+    pub(super) fn older_snapshot(&self) -> Option<EntryId> {
         self.older
     }
 
@@ -230,8 +230,8 @@ impl Ledger {
     }
 
     /// The last entry that the database file covers; the origin without one.
-    pub(super) fn database(&self) -> EntryId {
-        self.database
+    pub(super) fn snapshot(&self) -> EntryId {
+        self.snapshot
     }
 
     /// The highest commit index that the log was told.
@@ -270,31 +270,31 @@ impl Ledger {
 
     /// Whether `found` has everything that was written, durable or not.
     pub(super) fn is_all_kept_by(&self, found: &Image) -> bool {
-        self.written.clone().fitted(self.database).is_kept_by(found)
+        self.written.clone().fitted(self.snapshot).is_kept_by(found)
     }
 
     /// Returns what a recovery found, or a violation if these writes cannot have left that.
-    pub(super) fn judge<O: Os>(&self, log: &Log<O>, recovered: &RecoveredLog) -> Result<Image, Violation> {
-        self.judge_after(self.database, log, recovered)
+    pub(super) fn verify<O: Os>(&self, log: &Log<O>, recovered: &RecoveredLog) -> Result<Image, Violation> {
+        self.verify_with_snapshot(self.snapshot, log, recovered)
     }
 
-    /// Like [`Self::judge`], for a start that found this database file.
-    pub(super) fn judge_after<O: Os>(
+    /// Like [`Self::verify`], for a start that found this database file.
+    pub(super) fn verify_with_snapshot<O: Os>(
         &self,
-        database: EntryId,
+        snapshot: EntryId,
         log: &Log<O>,
         recovered: &RecoveredLog,
     ) -> Result<Image, Violation> {
-        let found = Image::of(log, recovered)?;
+        let found = Image::from_log(log, recovered)?;
         let last = found.last_index();
-        let told = self.committed.max(database.index).min(last);
-        if !(found.log_start.index..=told).contains(&recovered.committed) {
+        let reported = self.committed.max(snapshot.index).min(last);
+        if !(found.log_start.index..=reported).contains(&recovered.committed) {
             return Err(Violation::new(format!(
                 "recovered {} as committed; the log was told {}",
                 recovered.committed, self.committed
             )));
         }
-        let is_it = |image: &Image| image.clone().fitted(database).is_kept_by(&found);
+        let is_it = |image: &Image| image.clone().fitted(snapshot).is_kept_by(&found);
         if is_it(&self.durable) {
             return Ok(found);
         }
@@ -304,8 +304,8 @@ impl Ledger {
         }
         Err(Violation::new(format!(
             "recovered {}; durable: {}; unflushed: {:?}",
-            found.in_short(),
-            self.durable.in_short(),
+            found.brief(),
+            self.durable.brief(),
             self.unflushed,
         )))
     }
@@ -313,7 +313,7 @@ impl Ledger {
 
 impl Image {
     /// The term, the vote and the range of entries, without payloads.
-    pub(super) fn in_short(&self) -> String {
+    pub(super) fn brief(&self) -> String {
         let Self { hard_state, log_start, entries } = self;
         format!("{hard_state:?} and {} entries after {log_start} up to {}", entries.len(), self.last())
     }

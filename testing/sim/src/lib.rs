@@ -20,7 +20,6 @@
 
 #![forbid(unsafe_code)]
 
-mod again;
 pub mod bits;
 mod campaign;
 mod checks;
@@ -34,6 +33,7 @@ mod jobs;
 mod ledger;
 mod model;
 mod network;
+mod replay;
 mod scenario;
 mod trace;
 mod watchers;

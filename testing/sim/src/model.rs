@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use lograft_kv::{
-    Access, AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyRange, KeyRight, KeyValue,
-    Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Signer, Sort, Txn, TxnEffect,
-    VersionedValue,
+    Access, AccessChange, Attachment, Command, Compare, CompareTarget, Effect, KeyPermission, KeyRange,
+    KeyValue, Op, OpEffect, Operand, Ordering, Outcome, Page, Refusal, Selection, Sort, Txn, TxnEffect,
+    UserRef, VersionedValue,
 };
 use lograft_types::{LeaseId, LogIndex, Revision};
 
@@ -31,7 +31,7 @@ pub(super) struct Model {
     /// The leases that leaders have ended since somebody asked.
     ended: Vec<LeaseId>,
     /// Who may do what: at first, and after each change.
-    rights: Vec<Access>,
+    auth: Vec<Access>,
     /// Where each change stands there first.
     changed_by: BTreeMap<String, usize>,
 }
@@ -46,7 +46,7 @@ impl Model {
             owners: BTreeMap::new(),
             requests: BTreeMap::new(),
             ended: Vec::new(),
-            rights: vec![Access::default()],
+            auth: vec![Access::default()],
             changed_by: BTreeMap::new(),
         }
     }
@@ -108,14 +108,14 @@ impl Model {
     }
 
     /// Who may do what now.
-    pub(super) fn rights(&self) -> &Access {
-        self.rights.last().expect("there are some from the beginning")
+    pub(super) fn auth(&self) -> &Access {
+        self.auth.last().expect("there are some from the beginning")
     }
 
     /// How often the rights had changed at most when they were these; `None`: they never were. `guard`: `None` if they were
     /// not checked.
     pub(super) fn age_of(&self, guard: Option<&Access>) -> Option<usize> {
-        self.rights.iter().rposition(|known| match guard {
+        self.auth.iter().rposition(|known| match guard {
             Some(guard) => known == guard,
             None => !known.enabled,
         })
@@ -128,12 +128,12 @@ impl Model {
 
     /// Whether a user may not do this now.
     fn forbids(&self, command: &Command) -> Option<Refusal> {
-        let (user, command) = command.by();
-        let command = if let Command::Once(_, command) = command { command } else { command };
-        let access = self.rights();
+        let (user, command) = command.split_user();
+        let command = if let Command::Idempotent(_, command) = command { command } else { command };
+        let access = self.auth();
         let is_of_leader = matches!(
             command,
-            Command::Forget { .. }
+            Command::CompactTombstones { .. }
                 | Command::Bump { .. }
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
@@ -141,13 +141,14 @@ impl Model {
         if !access.enabled || is_of_leader {
             return None;
         }
-        let name = user.map_or("", Signer::user);
-        let Some(user) = access.users.get(name) else { return Some(Refusal::Nobody) };
+        let name = user.map_or("", UserRef::user);
+        let Some(user) = access.users.get(name) else { return Some(Refusal::Unauthenticated) };
         let roles: Vec<_> = user.roles.iter().filter_map(|role| access.roles.get(role)).collect();
         let may = |key: &Bytes, reads: bool, writes: bool| {
-            let has = |right: &&KeyRight| key.starts_with(&right.prefix);
-            let rights = || roles.iter().flat_map(|role| &role.keys).filter(has);
-            (!reads || rights().any(|right| right.read)) && (!writes || rights().any(|right| right.write))
+            let has = |permission: &&KeyPermission| key.starts_with(&permission.prefix);
+            let auth = || roles.iter().flat_map(|role| &role.keys).filter(has);
+            (!reads || auth().any(|permission| permission.read))
+                && (!writes || auth().any(|permission| permission.write))
         };
         let may_all = roles.iter().any(|role| role.operator);
         let is_allowed = match command {
@@ -156,7 +157,7 @@ impl Model {
             Command::Txn(_) => may_all,
             Command::Access(_) => may_all,
             Command::Grant { .. } => {
-                let writes = roles.iter().flat_map(|role| &role.keys).any(|right| right.write);
+                let writes = roles.iter().flat_map(|role| &role.keys).any(|permission| permission.write);
                 may_all || writes
             }
             // To everybody else, it is as if there were no such lease.
@@ -170,11 +171,11 @@ impl Model {
                 let mut attached = trial.all().filter(|item| item.stored.lease == *lease);
                 attached.all(|item| may(&item.key, false, true))
             }
-            Command::Forget { .. }
+            Command::CompactTombstones { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
-            | Command::By(..)
-            | Command::Once(..) => false,
+            | Command::Authenticated(..)
+            | Command::Idempotent(..) => false,
         };
         (!is_allowed).then_some(Refusal::Forbidden)
     }
@@ -186,19 +187,19 @@ impl Model {
             effects.push((command.clone(), Effect::Refused(refusal)));
             return;
         }
-        let (signer, inner) = command.by();
-        let user = signer.map(Signer::user);
+        let (signer, inner) = command.split_user();
+        let user = signer.map(UserRef::user);
         let outcome = match inner {
             // Only one user of the simulated clients sends these, so it does not matter here that ids have owners.
-            Command::Once(once, inner) => match self.requests.get(&once.id) {
+            Command::Idempotent(once, inner) => match self.requests.get(&once.id) {
                 Some((first, outcome)) if *first == **inner => outcome.clone(),
                 Some(_) => panic!("simulated clients use an id for one request"),
                 None => {
                     let outcome = self.apply_new(index, user, inner);
                     let mut remembered = outcome.clone();
                     if outcome.effect.is_too_long() {
-                        let forgotten = outcome.revision;
-                        remembered.effect = Effect::Refused(Refusal::TooOld { forgotten });
+                        let expired_through = outcome.revision;
+                        remembered.effect = Effect::Refused(Refusal::TooOld { expired_through });
                     }
                     self.requests.insert(once.id.clone(), ((**inner).clone(), remembered));
                     outcome
@@ -206,8 +207,8 @@ impl Model {
             },
             command => self.apply_new(index, user, command),
         };
-        if matches!(command.by().1, Command::Access(_)) {
-            self.changed_by.entry(format!("{command:?}")).or_insert(self.rights.len() - 1);
+        if matches!(command.split_user().1, Command::Access(_)) {
+            self.changed_by.entry(format!("{command:?}")).or_insert(self.auth.len() - 1);
         }
         self.effects.entry(outcome.revision).or_default().push((command.clone(), outcome.effect));
     }
@@ -217,10 +218,10 @@ impl Model {
         let effect = trial.run(command);
         let (next, left) = (trial.next, trial.left);
         match (command, &effect) {
-            (Command::Access(change), Effect::Noted) => self.change_rights(change),
+            (Command::Access(change), Effect::Noted) => self.change_auth(change),
             (_, Effect::Granted { lease }) => {
                 self.leases.insert(*lease, index);
-                let owner = user.filter(|_| self.rights().enabled);
+                let owner = user.filter(|_| self.auth().enabled);
                 self.owners.extend(owner.map(|owner| (*lease, owner.to_owned())));
             }
             (Command::Revoke { granted, .. }, Effect::Revoked { lease, .. }) => {
@@ -240,19 +241,19 @@ impl Model {
     }
 
     /// Simulated clients make only changes that are possible.
-    fn change_rights(&mut self, change: &AccessChange) {
-        let mut rights = self.rights().clone();
+    fn change_auth(&mut self, change: &AccessChange) {
+        let mut auth = self.auth().clone();
         match change.clone() {
-            AccessChange::Enable => rights.enabled = true,
-            AccessChange::Disable => rights.enabled = false,
-            AccessChange::SetRole { name, role } => drop(rights.roles.insert(name, role)),
-            AccessChange::SetUser { name, roles } => rights.users.entry(name).or_default().roles = roles,
+            AccessChange::Enable => auth.enabled = true,
+            AccessChange::Disable => auth.enabled = false,
+            AccessChange::SetRole { name, role } => drop(auth.roles.insert(name, role)),
+            AccessChange::SetUser { name, roles } => auth.users.entry(name).or_default().roles = roles,
             AccessChange::RemoveRole { .. }
             | AccessChange::RemoveUser { .. }
             | AccessChange::AddToken { .. }
             | AccessChange::RemoveToken { .. } => panic!("no client does that: {change:?}"),
         }
-        self.rights.push(rights);
+        self.auth.push(auth);
     }
 
     /// Whether a command can have had the outcome in its response.
@@ -328,7 +329,7 @@ impl<'m> Trial<'m> {
                 Some(lease) => Effect::Refused(Refusal::NoLease(lease)),
                 None => Effect::Txn(self.run_txn(txn)),
             },
-            Command::Forget { .. } | Command::Checkpoint(_) | Command::Access(_) => Effect::Noted,
+            Command::CompactTombstones { .. } | Command::Checkpoint(_) | Command::Access(_) => Effect::Noted,
             Command::Bump { .. } => unreachable!("no cluster is restored here"),
             Command::Grant { lease, .. } if self.model.leases.contains_key(lease) => {
                 Effect::Refused(Refusal::LeaseExists(*lease))
@@ -343,7 +344,7 @@ impl<'m> Trial<'m> {
                 gone.iter().for_each(|item| drop(self.delete(&item.key)));
                 Effect::Revoked { lease: *lease, deleted: gone.len() as u64 }
             }
-            Command::By(..) | Command::Once(..) => unreachable!("it was unwrapped"),
+            Command::Authenticated(..) | Command::Idempotent(..) => unreachable!("it was unwrapped"),
         }
     }
 
@@ -356,12 +357,12 @@ impl<'m> Trial<'m> {
             Op::Set { key, value, lease, prev_kv } => {
                 let value = value.as_ref().expect("simulated clients give a value");
                 let prev = self.set(key, value, *lease).filter(|_| *prev_kv);
-                OpEffect::Set { prev: prev.map(|prev| prev.of(key)) }
+                OpEffect::Set { prev: prev.map(|prev| prev.with_key(key)) }
             }
             Op::Delete { key, prev_kv } => {
                 let prev = self.delete(key);
                 let existed = prev.is_some();
-                OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
+                OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.with_key(key)) }
             }
             Op::DeleteRange { range, prev_kv } => {
                 let gone: Vec<_> = self.all().filter(|item| range.contains(&item.key)).collect();
@@ -369,7 +370,7 @@ impl<'m> Trial<'m> {
                 let deleted = gone.len() as u64;
                 OpEffect::RangeDeleted { deleted, prev: if *prev_kv { gone } else { Vec::new() } }
             }
-            Op::Get { key } => OpEffect::Got(self.get(key).map(|stored| stored.of(key))),
+            Op::Get { key } => OpEffect::Got(self.get(key).map(|stored| stored.with_key(key))),
             Op::List(selection) => OpEffect::Listed(self.page(selection)),
             Op::Txn(inner) => OpEffect::Txn(self.run_txn(inner)),
         });

@@ -28,24 +28,24 @@ pub(super) struct Packet {
 pub(super) enum Body {
     Request { envelope: Envelope, request: PeerRequest },
     Response { envelope: Envelope, response: Response },
-    Forward { asker: Asker, request: ForwardRequest, timeout_ms: u64 },
-    ForwardResponse { asker: Asker, result: Result<ForwardResponse, RequestError> },
+    Forward { requester: Requester, request: ForwardRequest, timeout_ms: u64 },
+    ForwardResponse { requester: Requester, result: Result<ForwardResponse, RequestError> },
 }
 
 /// The node that forwarded something, and in which life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Asker {
+pub(super) struct Requester {
     pub(super) node: NodeId,
     /// The life of the machine that holds the node.
-    pub(super) life: u64,
+    pub(super) generation: u64,
     pub(super) id: ForwardId,
 }
 
 impl Packet {
     /// The asker whose forwarded request is lost if this packet is.
-    pub(super) fn asker(&self) -> Option<Asker> {
+    pub(super) fn requester(&self) -> Option<Requester> {
         match &self.body {
-            Body::Forward { asker, .. } | Body::ForwardResponse { asker, .. } => Some(*asker),
+            Body::Forward { requester, .. } | Body::ForwardResponse { requester, .. } => Some(*requester),
             Body::Request { .. } | Body::Response { .. } => None,
         }
     }
@@ -152,7 +152,7 @@ impl Network {
         };
         // A forwarded request travels on a stream, which delivers at most once. Delivering it twice would
         // make two writes.
-        if packet.asker().is_none() && self.chance.percent(scenario.duplicate_percent) {
+        if packet.requester().is_none() && self.chance.percent(scenario.duplicate_percent) {
             let late_us = self.chance.pick(&[10, ELECTION_US / 2, 5 * ELECTION_US]);
             return vec![first_us, first_us + self.chance.below(late_us)];
         }

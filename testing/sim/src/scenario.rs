@@ -118,13 +118,13 @@ pub struct Scenario {
     /// the end: if next to nothing may be in flight, a learner lags after each.
     pub promote_after_ms: u64,
     /// How old deletions become before they are forgotten.
-    pub deletions_age_ms: u64,
+    pub tombstone_retention_ms: u64,
     /// How many bytes a node has for the latest changes, for those who watch.
     pub window_bytes: usize,
     /// The size that a response to those who watch may reach.
-    pub news_bytes: usize,
+    pub batch_bytes: usize,
     /// The most responses that a node makes for each of them before the first one is taken.
-    pub news_ahead: usize,
+    pub batches_ahead: usize,
     /// How long faults and clients last.
     pub duration_us: u64,
     /// The faults that occur; one listed twice occurs twice as often.
@@ -212,7 +212,7 @@ pub struct Scenario {
 impl Scenario {
     /// The scenario of a seed: even seeds are uniform. Of the odd ones, one in four is an ambush, one in four a change,
     /// one in eight a return, and the others are a swarm.
-    pub fn of_seed(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         match seed % 16 {
             even if even % 2 == 0 => Self::uniform(seed),
             7 | 15 => Self::ambush(seed),
@@ -223,7 +223,7 @@ impl Scenario {
     }
 
     /// Whether somebody lets rights be checked.
-    pub fn has_rights(&self) -> bool {
+    pub fn has_auth(&self) -> bool {
         self.seed % 5 == 2
     }
 
@@ -239,10 +239,10 @@ impl Scenario {
             nodes: 3,
             spare_machines: 2,
             promote_after_ms: 100,
-            deletions_age_ms: 500,
+            tombstone_retention_ms: 500,
             window_bytes: 5_000,
-            news_bytes: 100,
-            news_ahead: 2,
+            batch_bytes: 100,
+            batches_ahead: 2,
             duration_us: 2_000_000,
             faults: Fault::ALL.to_vec(),
             fault_gap_us: 150_000,
@@ -388,7 +388,7 @@ impl Scenario {
             nodes: chance.pick(&[1, 2, 3, 3, 3, 4, 5, 5, 6, 7]),
             spare_machines: chance.pick(&[0, 1, 2, 3]),
             promote_after_ms: chance.pick(&[20, 100, 150]),
-            deletions_age_ms: chance.pick(&[0, 200, 1_000, 1 << 40]),
+            tombstone_retention_ms: chance.pick(&[0, 200, 1_000, 1 << 40]),
             window_bytes: chance.pick(&[0, 2_000, 50_000, 10 << 20]),
             fault_gap_us: chance.pick(&[40_000, 150_000, 500_000]),
             downtime_us: chance.pick(&[1_000, 50_000, 400_000]),
@@ -429,8 +429,8 @@ impl Scenario {
             transfer_loss_percent: chance.pick(&[0, 2, 20]),
             min_segment_bytes: chance.pick(&[1 << 14, 1 << 15]),
             max_segment_bytes: chance.pick(&[1 << 15, 1 << 17]),
-            news_bytes: chance.pick(&[1, 100, 10_000]),
-            news_ahead: chance.pick(&[0, 2, 8]),
+            batch_bytes: chance.pick(&[1, 100, 10_000]),
+            batches_ahead: chance.pick(&[0, 2, 8]),
             ..uniform
         }
     }

@@ -23,8 +23,8 @@ const WATCHERS: usize = 4;
 #[derive(Debug)]
 pub(super) struct Watchers {
     chance: Chance,
-    news_bytes: usize,
-    news_ahead: usize,
+    batch_bytes: usize,
+    batches_ahead: usize,
     all: Vec<Client>,
 }
 
@@ -35,7 +35,7 @@ struct Client {
     /// Of the last response.
     position: String,
     /// The newest change that it has heard of, for each key.
-    heard: BTreeMap<Bytes, Revision>,
+    seen: BTreeMap<Bytes, Revision>,
     served: Option<Served>,
 }
 
@@ -60,12 +60,12 @@ impl Watchers {
                 range: KeyRange::prefix(&prefix),
                 copy: BTreeMap::new(),
                 position,
-                heard: BTreeMap::new(),
+                seen: BTreeMap::new(),
                 served: None,
             }
         };
         let all = (0..WATCHERS).map(client).collect();
-        Self { chance, news_bytes: scenario.news_bytes, news_ahead: scenario.news_ahead, all }
+        Self { chance, batch_bytes: scenario.batch_bytes, batches_ahead: scenario.batches_ahead, all }
     }
 
     /// One of them listens, perhaps.
@@ -76,13 +76,13 @@ impl Watchers {
         }
         let at = if self.chance.percent(10) { None } else { self.all[who].served_by(machines) };
         let at = at.unwrap_or_else(|| self.chance.index(machines.len()));
-        let max_bytes = self.chance.pick(&[1, self.news_bytes]);
-        let ahead = self.chance.index(self.news_ahead + 1);
-        self.all[who].hear(at, machines, max_bytes, ahead, model).map(drop)
+        let max_bytes = self.chance.pick(&[1, self.batch_bytes]);
+        let ahead = self.chance.index(self.batches_ahead + 1);
+        self.all[who].receive(at, machines, max_bytes, ahead, model).map(drop)
     }
 
     /// Each of them listens to one of these settled nodes, until there is nothing more to hear.
-    pub(super) fn hear_everything(
+    pub(super) fn drain_all(
         &mut self,
         machines: &[Machine],
         members: &[usize],
@@ -90,7 +90,7 @@ impl Watchers {
     ) -> Result<(), Violation> {
         for client in &mut self.all {
             let at = self.chance.pick(members);
-            while client.hear(at, machines, 1_000, 0, model)? {}
+            while client.receive(at, machines, 1_000, 0, model)? {}
             ensure!(
                 machines[at].node.is_none() || client.copy == model.range(&client.range, model.revision()),
                 "someone who watches {:?} at n{} has another copy than the store",
@@ -105,13 +105,13 @@ impl Watchers {
 impl Client {
     /// The machine whose node serves it, if that still lives.
     fn served_by(&self, machines: &[Machine]) -> Option<usize> {
-        let (at, life) = self.served.as_ref()?.at;
-        (machines[at].life == life && machines[at].node.is_some()).then_some(at)
+        let (at, generation) = self.served.as_ref()?.at;
+        (machines[at].generation == generation && machines[at].node.is_some()).then_some(at)
     }
 
     /// Takes the next response at this machine, whose node then has up to `ahead` more in store. Returns whether there was
     /// any.
-    fn hear(
+    fn receive(
         &mut self,
         at: usize,
         machines: &[Machine],
@@ -120,38 +120,38 @@ impl Client {
         model: &Model,
     ) -> Result<bool, Violation> {
         let machine = &machines[at];
-        let Some(store) = machine.node.as_ref().and_then(|node| node.present_store()) else {
+        let Some(store) = machine.node.as_ref().and_then(|node| node.loaded_store()) else {
             return Ok(false);
         };
         if self.served_by(machines) != Some(at) {
             let position = Position::parse(&self.position).expect("it is that of a response");
             let watcher = Watcher::new(self.range.clone(), position);
-            self.served = Some(Served { at: (at, machine.life), watcher, waiting: VecDeque::new() });
+            self.served = Some(Served { at: (at, machine.generation), watcher, waiting: VecDeque::new() });
         }
         let served = self.served.as_mut().expect("it is served");
         while served.waiting.len() <= ahead && served.respond(machine, store, max_bytes, model)? {}
-        let Some(news) = served.waiting.pop_front() else { return Ok(false) };
-        self.take(news, model)?;
+        let Some(batch) = served.waiting.pop_front() else { return Ok(false) };
+        self.take(batch, model)?;
         Ok(true)
     }
 
     /// Takes a response.
-    fn take(&mut self, news: ChangeBatch, model: &Model) -> Result<(), Violation> {
-        if news.starts_over {
+    fn take(&mut self, batch: ChangeBatch, model: &Model) -> Result<(), Violation> {
+        if batch.starts_over {
             self.copy.clear();
         }
-        for change in news.changes {
-            let heard = self.heard.insert(change.key.clone(), change.revision).unwrap_or_default();
-            let is_news = heard < change.revision || news.is_difference && heard == change.revision;
-            ensure!(is_news, "{change:?} was told to someone who had heard of revision {heard}");
+        for change in batch.changes {
+            let seen = self.seen.insert(change.key.clone(), change.revision).unwrap_or_default();
+            let is_new = seen < change.revision || batch.is_diff && seen == change.revision;
+            ensure!(is_new, "{change:?} was told to someone who had heard of revision {seen}");
             match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
             }
         }
-        self.position = news.position.to_string();
+        self.position = batch.position.to_string();
         ensure!(
-            !news.position.is_whole() || self.copy == model.range(&self.range, news.position.complete),
+            !batch.position.is_whole() || self.copy == model.range(&self.range, batch.position.complete),
             "someone who watches {:?} has heard everything up to {}, but their copy is wrong",
             self.range,
             self.position
@@ -170,47 +170,50 @@ impl Served {
         model: &Model,
     ) -> Result<bool, Violation> {
         let before = self.watcher.position();
-        let news = match self.watcher.read(&machine.window, max_bytes) {
-            WindowRead::ChangeBatch(news) => Some(news),
+        let batch = match self.watcher.read(&machine.window, max_bytes) {
+            WindowRead::ChangeBatch(batch) => Some(batch),
             WindowRead::Nothing | WindowRead::Early(_) => None,
             WindowRead::Behind => self.watcher.catch_up(store, max_bytes),
             WindowRead::Unfinished => return self.respond(machine, store, max_bytes, model),
         };
-        let Some(news) = news else { return Ok(false) };
-        self.check(&news, before, store.revision(), model)?;
-        self.waiting.push_back(news);
+        let Some(batch) = batch else { return Ok(false) };
+        self.check(&batch, before, store.revision(), model)?;
+        self.waiting.push_back(batch);
         Ok(true)
     }
 
     /// Checks news against the committed entries. `before`: what was told until then; `present`: the revision of the node.
     fn check(
         &self,
-        news: &ChangeBatch,
+        batch: &ChangeBatch,
         before: Position,
         present: Revision,
         model: &Model,
     ) -> Result<(), Violation> {
-        let Position { complete, newest } = news.position;
-        ensure!(newest <= present.max(before.newest), "progress was told too early: {news:?} at {present}");
-        let goes_on = newest >= before.newest && (news.starts_over || complete >= before.complete);
-        ensure!(goes_on, "progress went back from {before}: {news:?}");
-        if news.is_difference {
-            let wrong = news
+        let Position { complete, newest } = batch.position;
+        ensure!(newest <= present.max(before.newest), "progress was told too early: {batch:?} at {present}");
+        let goes_on = newest >= before.newest && (batch.starts_over || complete >= before.complete);
+        ensure!(goes_on, "progress went back from {before}: {batch:?}");
+        if batch.is_diff {
+            let wrong = batch
                 .changes
                 .iter()
                 .find(|change| change.stored.as_deref() != model.get(&change.key, present));
             ensure!(wrong.is_none(), "a difference tells what is not there at {present}: {wrong:?}");
             return Ok(());
         }
-        let is_ordered = news.changes.is_sorted_by_key(|change| change.revision);
-        let mut told: Vec<_> = news
+        let is_ordered = batch.changes.is_sorted_by_key(|change| change.revision);
+        let mut reported: Vec<_> = batch
             .changes
             .iter()
             .map(|change| (change.revision, &change.key, change.stored.as_deref()))
             .collect();
-        told.sort_by_key(|(revision, key, _)| (*revision, *key));
+        reported.sort_by_key(|(revision, key, _)| (*revision, *key));
         let expected = model.changes(self.watcher.range(), before.complete, complete);
-        ensure!(is_ordered && told == expected, "after {before}, {told:?} was told instead of {expected:?}");
+        ensure!(
+            is_ordered && reported == expected,
+            "after {before}, {reported:?} was told instead of {expected:?}"
+        );
         Ok(())
     }
 }

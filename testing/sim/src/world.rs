@@ -23,12 +23,12 @@ use super::checks::Checks;
 use super::clients::{self, Clients};
 use super::disk::Disk;
 use super::holders::Holders;
-use super::network::{Asker, Network};
+use super::network::{Network, Requester};
 use super::scenario::{ELECTION_TICKS, ELECTION_US, Fault, Scenario, TICK_MS};
 use super::trace::Trace;
 use super::watchers::Watchers;
 use super::{Summary, Violation, ensure};
-use agenda::{Append, Exchange, Happening, Sender};
+use agenda::{Append, Exchange, Sender, SimEvent};
 use files::Flight;
 use lograft_fuzzing::chance::Chance;
 use lograft_node::Limits;
@@ -41,18 +41,18 @@ use lograft_raft::{ReplyTo, RequestVoteResponse};
 use lograft_storage::LogReport;
 use lograft_types::{ClusterId, Identity, LogIndex, Member, NodeId, Term, mark};
 pub(crate) use machines::Machine;
-use machines::place_in;
+use machines::machine_in;
 use members::Change;
 
 /// The timeout of a patient client: longer than any run.
-const PATIENT_MS: u64 = 3_600_000;
+const LONG_TIMEOUT_MS: u64 = 3_600_000;
 
 #[derive(Debug)]
 pub(super) struct World<'t> {
     scenario: Scenario,
     trace: &'t mut Trace,
     now_us: u64,
-    agenda: BTreeMap<(u64, u64), Happening>,
+    agenda: BTreeMap<(u64, u64), SimEvent>,
     machines: Vec<Machine>,
     network: Network,
     clients: Clients,
@@ -69,11 +69,11 @@ pub(super) struct World<'t> {
     /// The last votes and pre-votes that were granted.
     grants: VecDeque<(Envelope, RequestVoteResponse)>,
     /// Forwarded requests at the node that received them.
-    forwarded: BTreeMap<ForwardToken, (usize, Asker)>,
+    forwarded: BTreeMap<ForwardToken, (usize, Requester)>,
     /// The forwarded requests that ask for a change of the members.
     forwarded_changes: BTreeSet<ForwardToken>,
     /// Forwarded requests at the node that sent them.
-    awaited: BTreeSet<Asker>,
+    awaited: BTreeSet<Requester>,
     /// Notices of a commit without a response yet: their senders, receivers and request ids.
     notices: BTreeSet<(NodeId, NodeId, u64)>,
     /// Database files on their way.
@@ -165,9 +165,9 @@ impl<'t> World<'t> {
             world.machines[at].is_used = true;
             world.start(at)?;
         }
-        world.plan(ELECTION_US, Happening::Ask);
+        world.plan(ELECTION_US, SimEvent::Ask);
         if !world.scenario.faults.is_empty() {
-            world.plan(ELECTION_US, Happening::Fault);
+            world.plan(ELECTION_US, SimEvent::Fault);
         }
         Ok(world)
     }
@@ -197,9 +197,9 @@ impl<'t> World<'t> {
         })
     }
 
-    fn plan(&mut self, in_us: u64, happening: Happening) {
+    fn plan(&mut self, in_us: u64, sim_event: SimEvent) {
         self.next_number += 1;
-        self.agenda.insert((self.now_us + in_us, self.next_number), happening);
+        self.agenda.insert((self.now_us + in_us, self.next_number), sim_event);
     }
 
     fn number(&mut self) -> u64 {
@@ -213,89 +213,101 @@ impl<'t> World<'t> {
 
     /// Plays the next event.
     fn step(&mut self) -> Result<(), Violation> {
-        let ((at_us, number), happening) = self.agenda.pop_first().expect("time never ends");
+        let ((at_us, number), sim_event) = self.agenda.pop_first().expect("time never ends");
         self.now_us = at_us;
         self.trace.next_step();
         self.trace.mix(&[at_us, number]);
-        match happening {
-            Happening::Tick { at, life } if self.lives(at, life) => self.tick(at),
-            Happening::Turn { at, life } if self.lives(at, life) => self.turn(at)?,
-            Happening::Append { at, life } if self.lives(at, life) => {
+        match sim_event {
+            SimEvent::Tick { at, generation } if self.is_alive(at, generation) => self.tick(at),
+            SimEvent::Turn { at, generation } if self.is_alive(at, generation) => self.turn(at)?,
+            SimEvent::Append { at, generation } if self.is_alive(at, generation) => {
                 self.append(at)?;
             }
-            Happening::Flush { at, life } if self.lives(at, life) => self.flush(at)?,
-            Happening::Report { at, life, report, last } if self.lives(at, life) => {
+            SimEvent::Flush { at, generation } if self.is_alive(at, generation) => self.flush(at)?,
+            SimEvent::Report { at, generation, report, last } if self.is_alive(at, generation) => {
                 if !self.machines[at].disk.handed_in().holds(last) {
                     mark!(LateFlush);
                 }
                 self.post(at, Event::Log(report));
             }
-            Happening::Load { at, life, load } if self.lives(at, life) => {
+            SimEvent::Load { at, generation, load } if self.is_alive(at, generation) => {
                 let read = self.machines[at].disk.log().reader().read(load.first, load.last, load.max_bytes);
                 self.note(|| format!("n{} loads {}..={}", at + 1, load.first, load.last));
                 self.post(at, Event::Loaded { entries: read.map_err(|error| error.to_string()) });
             }
-            Happening::Depart { at, life, to, request } if self.lives(at, life) => {
+            SimEvent::Depart { at, generation, to, request } if self.is_alive(at, generation) => {
                 self.depart(at, to, &request);
             }
-            Happening::Notice { at, life, event } if self.lives(at, life) => self.learn(at, *event),
-            Happening::Handshake { at, life, to } if self.lives(at, life) => self.shake_hands(at, to)?,
-            Happening::TickBurst { at, life, ticks } if self.lives(at, life) && self.faults_are_on => {
+            SimEvent::Notice { at, generation, event } if self.is_alive(at, generation) => {
+                self.learn(at, *event)
+            }
+            SimEvent::Handshake { at, generation, to } if self.is_alive(at, generation) => {
+                self.perform_handshake(at, to)?
+            }
+            SimEvent::TickBurst { at, generation, ticks }
+                if self.is_alive(at, generation) && self.faults_are_on =>
+            {
                 self.tick_often(at, ticks);
             }
-            Happening::PowerCut { at, life } if self.lives(at, life) => self.power_cut(at),
-            Happening::Stop { at, life } if self.lives(at, life) => self.stop(at)?,
-            Happening::SnapshotStep { at, life } if self.lives(at, life) => self.step_snapshot(at)?,
-            Happening::LoadDatabase { at, life, id } if self.lives(at, life) => self.load_database(at, id)?,
-            Happening::Prune { at, life, kept } if self.lives(at, life) => self.prune_files(at, &kept)?,
-            Happening::TransferStep(number) => self.step_transfer(number)?,
+            SimEvent::PowerCut { at, generation } if self.is_alive(at, generation) => self.power_cut(at),
+            SimEvent::Stop { at, generation } if self.is_alive(at, generation) => self.stop(at)?,
+            SimEvent::SnapshotStep { at, generation } if self.is_alive(at, generation) => {
+                self.step_snapshot(at)?
+            }
+            SimEvent::LoadDatabase { at, generation, id } if self.is_alive(at, generation) => {
+                self.load_snapshot(at, id)?
+            }
+            SimEvent::Prune { at, generation, kept } if self.is_alive(at, generation) => {
+                self.prune_files(at, &kept)?
+            }
+            SimEvent::TransferStep(number) => self.step_transfer(number)?,
             // The event belonged to a life that is over.
-            Happening::Tick { .. }
-            | Happening::Turn { .. }
-            | Happening::Append { .. }
-            | Happening::Flush { .. }
-            | Happening::Report { .. }
-            | Happening::Load { .. }
-            | Happening::Depart { .. }
-            | Happening::PowerCut { .. }
-            | Happening::Stop { .. }
-            | Happening::SnapshotStep { .. }
-            | Happening::LoadDatabase { .. }
-            | Happening::Prune { .. }
-            | Happening::TickBurst { .. }
-            | Happening::Handshake { .. }
-            | Happening::Notice { .. } => {}
-            Happening::Deliver(packet) => self.deliver(packet),
-            Happening::ForwardLost(asker) => {
+            SimEvent::Tick { .. }
+            | SimEvent::Turn { .. }
+            | SimEvent::Append { .. }
+            | SimEvent::Flush { .. }
+            | SimEvent::Report { .. }
+            | SimEvent::Load { .. }
+            | SimEvent::Depart { .. }
+            | SimEvent::PowerCut { .. }
+            | SimEvent::Stop { .. }
+            | SimEvent::SnapshotStep { .. }
+            | SimEvent::LoadDatabase { .. }
+            | SimEvent::Prune { .. }
+            | SimEvent::TickBurst { .. }
+            | SimEvent::Handshake { .. }
+            | SimEvent::Notice { .. } => {}
+            SimEvent::Deliver(packet) => self.deliver(packet),
+            SimEvent::ForwardLost(requester) => {
                 let reason = "the link broke".to_owned();
-                self.forward_done(asker, Err(ForwardFailure::Lost { reason }));
+                self.forward_done(requester, Err(ForwardFailure::Lost { reason }));
             }
             // Links that are cut after the faults are over belong to the final disturbance.
-            Happening::LinksHeal if self.faults_are_on => self.links_heal(),
-            Happening::AskToJoin { at, incarnation } => self.ask_to_join(at, incarnation),
-            Happening::Join { at, incarnation, membership } => self.join(at, incarnation, &membership)?,
-            Happening::Replace { at } => self.replace(at),
-            Happening::LinksHeal => {}
-            Happening::Overthrow { favourite } => self.overthrow(favourite),
-            Happening::Ask => self.ask()?,
-            Happening::Fault => self.fault()?,
-            Happening::DiskFreed { at } => self.free_disk(at),
-            Happening::DiskFast { at } => self.machines[at].disk_is_slow = false,
-            Happening::Restart { at } => self.start(at)?,
+            SimEvent::LinksHeal if self.faults_are_on => self.links_heal(),
+            SimEvent::AskToJoin { at, incarnation } => self.ask_to_join(at, incarnation),
+            SimEvent::Join { at, incarnation, membership } => self.join(at, incarnation, &membership)?,
+            SimEvent::Replace { at } => self.replace(at),
+            SimEvent::LinksHeal => {}
+            SimEvent::Overthrow { favourite } => self.overthrow_leader(favourite),
+            SimEvent::Ask => self.ask()?,
+            SimEvent::Fault => self.fault()?,
+            SimEvent::DiskFreed { at } => self.free_disk(at),
+            SimEvent::DiskFast { at } => self.machines[at].disk_is_slow = false,
+            SimEvent::Restart { at } => self.start(at)?,
         }
         Ok(())
     }
 
-    fn lives(&self, at: usize, life: u64) -> bool {
-        self.machines[at].life == life && self.machines[at].node.is_some()
+    fn is_alive(&self, at: usize, generation: u64) -> bool {
+        self.machines[at].generation == generation && self.machines[at].node.is_some()
     }
 
     fn tick(&mut self, at: usize) {
-        let life = self.machines[at].life;
+        let generation = self.machines[at].generation;
         // No two clocks run alike and none runs evenly, unless the scenario keeps them all in step.
         let uneven_us = self.timing.below(self.scenario.clock_spread_us.min(200));
         let in_us = self.machines[at].tick_us + uneven_us;
-        self.plan(in_us, Happening::Tick { at, life });
+        self.plan(in_us, SimEvent::Tick { at, generation });
         // The next turn learns of it, whatever that turn is for. A busy node learns of many ticks at once.
         self.machines[at].ticks += 1;
         let is_late = self.faults_are_on && self.timing.percent(self.scenario.late_tick_percent);
@@ -327,9 +339,10 @@ impl<'t> World<'t> {
         let machine = &mut self.machines[at];
         if !machine.turn_planned {
             machine.turn_planned = true;
-            let (life, paused_us) = (machine.life, machine.paused_until_us.saturating_sub(self.now_us));
+            let (generation, paused_us) =
+                (machine.generation, machine.paused_until_us.saturating_sub(self.now_us));
             let delay_us = self.timing.between(0, self.scenario.turn_us);
-            self.plan(delay_us.max(paused_us), Happening::Turn { at, life });
+            self.plan(delay_us.max(paused_us), SimEvent::Turn { at, generation });
         }
     }
 
@@ -337,8 +350,8 @@ impl<'t> World<'t> {
         let machine = &mut self.machines[at];
         let paused_us = machine.paused_until_us.saturating_sub(self.now_us);
         if paused_us > 0 {
-            let life = machine.life;
-            self.plan(paused_us, Happening::Turn { at, life });
+            let generation = machine.generation;
+            self.plan(paused_us, SimEvent::Turn { at, generation });
             return Ok(());
         }
         machine.turn_planned = false;
@@ -360,15 +373,15 @@ impl<'t> World<'t> {
             // A turn that halts carries out no effects, as in the actor.
             Some(HaltReason::LogFailed(why)) => {
                 self.note(|| format!("n{} halts: {why}", at + 1));
-                return self.fall_after_log_failure(at);
+                return self.crash_after_log_failure(at);
             }
             // A disk that has stopped cannot be read either.
-            Some(HaltReason::UnreadableLog { .. } | HaltReason::UnreadableDatabase { .. })
+            Some(HaltReason::UnreadableLog { .. } | HaltReason::UnreadableSnapshot { .. })
                 if self.machines[at].disk_stops =>
             {
-                return self.fall_after_log_failure(at);
+                return self.crash_after_log_failure(at);
             }
-            Some(HaltReason::Outdated { .. }) if self.machines[at].has_forgotten => {
+            Some(HaltReason::Outdated { .. }) if self.machines[at].has_lost_entries => {
                 self.give_up(at);
                 return Ok(());
             }
@@ -384,7 +397,7 @@ impl<'t> World<'t> {
         if let Some(index) = effects.removed {
             return self.retire(at, index, effects.writes);
         }
-        let carried = self.carry_out(at, term_before, effects);
+        let carried = self.apply_effects(at, term_before, effects);
         carried.map_err(|violation| Violation::new(format!("n{}: {violation}", at + 1)))
     }
 
@@ -431,9 +444,9 @@ impl<'t> World<'t> {
         let in_us = self.timing.below(longest_us + late_us + 1);
         let machine = &mut self.machines[at];
         machine.report_at_us = machine.report_at_us.max(self.now_us + in_us);
-        let (in_us, life) = (machine.report_at_us - self.now_us, machine.life);
+        let (in_us, generation) = (machine.report_at_us - self.now_us, machine.generation);
         let last = machine.disk.durable().last();
-        self.plan(in_us, Happening::Report { at, life, report, last });
+        self.plan(in_us, SimEvent::Report { at, generation, report, last });
     }
 
     /// Clients send requests.
@@ -446,37 +459,43 @@ impl<'t> World<'t> {
             let at = self.clients.chance().index(self.machines.len());
             let token = ClientToken(self.number());
             // Some clients are patient: nothing but an answer ends their wait.
-            let is_patient = self.clients.chance().percent(20);
+            let has_long_timeout = self.clients.chance().percent(20);
             let timeout_ms = self.clients.chance().between(10, self.scenario.request_timeout_ms);
-            let timeout_ms = if is_patient { PATIENT_MS } else { timeout_ms };
+            let timeout_ms = if has_long_timeout { LONG_TIMEOUT_MS } else { timeout_ms };
             let request = self.clients.draw(token, &self.checks.model, &self.scenario);
             if self.machines[at].node.is_some() {
-                self.put_question(at, token, request, timeout_ms);
+                self.send_client_request(at, token, request, timeout_ms);
             }
         }
         let token = ClientToken(self.number());
         if let Some(request) = self.holders.draw(token, self.now_us) {
             let at = self.clients.chance().index(self.machines.len());
             if self.machines[at].node.is_some() {
-                self.put_question(at, token, request, self.scenario.request_timeout_ms);
+                self.send_client_request(at, token, request, self.scenario.request_timeout_ms);
             }
         }
         if self.clients.chance().percent(1) {
             self.ask_for_a_snapshot();
         }
         let gap_us = self.clients.chance().between(1, self.scenario.request_gap_us);
-        self.plan(gap_us, Happening::Ask);
+        self.plan(gap_us, SimEvent::Ask);
         self.watchers.listen(&self.machines, &self.checks.model)
     }
 
     /// A client asks a node.
-    fn put_question(&mut self, at: usize, token: ClientToken, request: ClientRequest, timeout_ms: u64) {
+    fn send_client_request(
+        &mut self,
+        at: usize,
+        token: ClientToken,
+        request: ClientRequest,
+        timeout_ms: u64,
+    ) {
         // Whoever was not drawn may do everything.
         let request = match request {
             ClientRequest::Write(command)
-                if self.checks.model.rights().enabled && !clients::is_signed(&command) =>
+                if self.checks.model.auth().enabled && !clients::is_authenticated(&command) =>
             {
-                ClientRequest::Write(clients::signed(command, "root"))
+                ClientRequest::Write(clients::authenticated(command, "root"))
             }
             request => request,
         };
@@ -487,7 +506,7 @@ impl<'t> World<'t> {
 
     /// Whether nodes know who speaks to them. If not, two leaders in one term do not stop a node, and only the checks find
     /// them.
-    fn peers_are_proved(&self) -> bool {
+    fn peers_are_authenticated(&self) -> bool {
         !self.scenario.seed.is_multiple_of(3)
     }
 
@@ -516,7 +535,7 @@ impl<'t> World<'t> {
                 .iter()
                 .map(|machine| (machine.name.clone(), machine.url.clone()))
                 .collect(),
-            peers_are_proved: self.peers_are_proved(),
+            peers_are_authenticated: self.peers_are_authenticated(),
             has_peer_tls: true,
             feature_level: lograft_types::level::CURRENT,
             limits: Limits {
@@ -526,7 +545,7 @@ impl<'t> World<'t> {
                 min_snapshot_bytes: scenario.min_snapshot_bytes,
                 max_log_growth_bytes: scenario.max_log_growth_bytes,
                 promote_after_ms: scenario.promote_after_ms,
-                deletions_age_ms: scenario.deletions_age_ms,
+                tombstone_retention_ms: scenario.tombstone_retention_ms,
                 long_entry_keys: 2,
                 clock_drift_percent: Holders::clock_drift_percent(scenario),
                 ..Limits::default()

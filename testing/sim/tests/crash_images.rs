@@ -44,7 +44,7 @@ fn crash_images_are_the_same_however_many_threads_make_them() {
 }
 
 #[test]
-fn pitfall_68_a_flip_of_any_bit_is_detected_or_costs_nothing_that_is_proved() {
+fn pitfall_68_any_bit_flip_is_detected_or_loses_nothing_known_to_be_durable() {
     // In the first log, the last write ends a segment and begins the next one. In the second it does not.
     for seed in [4, 0] {
         let flips = bits::run(seed, EVERYDAY_KIB, JOBS).unwrap_or_else(|failure| panic!("{failure}"));

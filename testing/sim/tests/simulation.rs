@@ -12,7 +12,7 @@ const EVERYDAY_SEEDS: u64 = 800;
 
 /// Plays a seed. If it fails, plays it again with a readable trace.
 fn play(seed: u64) -> Summary {
-    let scenario = Scenario::of_seed(seed);
+    let scenario = Scenario::from_seed(seed);
     match attempt(&scenario, &mut Trace::hashed()) {
         Ok(summary) => summary,
         Err(_) => {
@@ -78,7 +78,7 @@ fn clusters_of_all_sizes_stay_safe_and_recover_each_from_its_own_faults() {
 #[test]
 fn machines_that_hold_no_member_are_not_waited_for() {
     for seed in 0..16 {
-        let scenario = Scenario { spare_machines: 2, ..Scenario::of_seed(seed) };
+        let scenario = Scenario { spare_machines: 2, ..Scenario::from_seed(seed) };
         run(&scenario, &mut Trace::hashed()).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
     }
 }
@@ -87,7 +87,7 @@ fn machines_that_hold_no_member_are_not_waited_for() {
 fn a_seed_replays_to_the_same_trace() {
     for seed in 0..6 {
         let (mut first, mut second) = (Trace::hashed(), Trace::readable());
-        let scenario = Scenario::of_seed(seed);
+        let scenario = Scenario::from_seed(seed);
         assert_eq!(run(&scenario, &mut first), run(&scenario, &mut second), "seed {seed}");
         assert_eq!((first.hash(), first.step()), (second.hash(), second.step()), "seed {seed}");
     }

@@ -23,7 +23,7 @@ const BALLAST_CHUNK_BYTES: u64 = 64 << 20;
 const BALLAST_LAST_BYTES: u64 = 4 << 10;
 const BALLAST: &str = "ballast";
 /// Nothing here takes this long. After this time a test fails instead of hanging.
-const PATIENCE: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The prefix of directories with disks. The ID of the process that made them follows, so that
 /// [`remove_leftovers`] can tell whether it is still alive.
@@ -169,7 +169,7 @@ impl LoopDisk {
             }
             // The kernel releases a dead process's files a moment after its end.
             let reason = String::from_utf8_lossy(&answer.stderr).into_owned();
-            assert!(reason.contains("busy") && begun.elapsed() < PATIENCE, "{reason}");
+            assert!(reason.contains("busy") && begun.elapsed() < COMMAND_TIMEOUT, "{reason}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -231,14 +231,14 @@ fn end_processes_in(directory: &Path) {
     }
 }
 
-fn command(words: &[&str], path: &Path) -> Command {
-    let mut command = Command::new(words[0]);
-    command.args(&words[1..]).arg(path);
+fn command(args: &[&str], path: &Path) -> Command {
+    let mut command = Command::new(args[0]);
+    command.args(&args[1..]).arg(path);
     command
 }
 
-fn run(words: &[&str], path: &Path) {
-    succeed(command(words, path));
+fn run(args: &[&str], path: &Path) {
+    succeed(command(args, path));
 }
 
 fn succeed(command: Command) {

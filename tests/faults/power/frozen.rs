@@ -9,8 +9,10 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::disks::FileSystem;
-use super::machines::{FILLER, KEPT, LARGEST_VALUE_BYTES, Machines, OUTCOME, PULSE, ROOMY_SEGMENTS, Tally};
-use crate::support::{Node, PATIENCE, pause};
+use super::machines::{
+    FILLER, KEPT, LARGE_SEGMENTS, LARGEST_VALUE_BYTES, Machines, OUTCOME, PROBE_KEY, Tally,
+};
+use crate::support::{Node, TIMEOUT, pause};
 
 /// Several election timeouts, which begin at one second; less than the five seconds that a request waits at
 /// most.
@@ -18,7 +20,7 @@ const FREEZE: Duration = Duration::from_secs(4);
 /// The longest a response may take that needs no disk: far less than a freeze.
 const PROMPT: Duration = Duration::from_secs(1);
 /// How long a node waits for its own flush until it has got out of the way of writes: one and a half election timeouts.
-const GIVING_WAY: Duration = Duration::from_millis(1500);
+const STALL_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// Writes that have to succeed while disks are frozen.
 #[derive(Clone, Copy, Debug)]
@@ -57,7 +59,7 @@ pub(crate) async fn freeze(freezes: usize, seed: u64) -> Tally {
     while number < freezes {
         // Whichever node leads, each file system is frozen at some point.
         let kinds = [[Xfs, Xfs, Ext4], [Ext4, Ext4, Xfs]][number / Frozen::ROUND.len() % 2];
-        let mut machines = Machines::start(&kinds, ROOMY_SEGMENTS, seed.wrapping_add(number as u64)).await;
+        let mut machines = Machines::start(&kinds, LARGE_SEGMENTS, seed.wrapping_add(number as u64)).await;
         fill_first_segments(&machines).await;
         for kind in Frozen::ROUND.into_iter().take(freezes - number) {
             tally.add(&round(&mut machines, kind).await);
@@ -96,7 +98,7 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
     let small = Writes { through: leader, value_bytes: 1, within: PROMPT };
     let waiting = match kind {
         Frozen::Follower => {
-            let through_frozen = Writes { through: victims[0], within: GIVING_WAY + PROMPT, ..small };
+            let through_frozen = Writes { through: victims[0], within: STALL_TIMEOUT + PROMPT, ..small };
             watch(machines, &victims, &[small, through_frozen]).await;
             None
         }
@@ -105,12 +107,12 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
             None
         }
         Frozen::LeaderWithoutCredit => {
-            let large = Writes { value_bytes: LARGEST_VALUE_BYTES, within: GIVING_WAY + PROMPT, ..small };
+            let large = Writes { value_bytes: LARGEST_VALUE_BYTES, within: STALL_TIMEOUT + PROMPT, ..small };
             watch(machines, &victims, &[large]).await;
             None
         }
         Frozen::Followers | Frozen::All => {
-            let waiting = write(&machines.bench.cluster.nodes[leader], PULSE, "1").await;
+            let waiting = write(&machines.bench.cluster.nodes[leader], PROBE_KEY, "1").await;
             watch(machines, &victims, &[]).await;
             assert!(!waiting.is_finished(), "answered although the disks are frozen");
             Some(waiting)
@@ -128,7 +130,7 @@ async fn round(machines: &mut Machines, kind: Frozen) -> Tally {
 
     if let Some(waiting) = waiting {
         // It may have timed out; then it must say so.
-        if let Err(status) = timeout(PATIENCE, waiting).await.expect("an answer").expect("no panic") {
+        if let Err(status) = timeout(TIMEOUT, waiting).await.expect("an answer").expect("no panic") {
             assert_eq!(status.code(), Code::Unavailable, "{status}");
         }
     }
@@ -148,7 +150,7 @@ async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
     let leader = machines.bench.cluster.leader().await;
     let begun = Instant::now();
     while begun.elapsed() < FREEZE {
-        for (place, node) in nodes.iter().enumerate() {
+        for (index, node) in nodes.iter().enumerate() {
             let at_once = |what: &str| format!("{}: {what} must not wait for a disk", node.name);
             let read = timeout(PROMPT, node.get_serializable(KEPT)).await;
             let found = read.unwrap_or_else(|_| panic!("{}", at_once("a read from the map")));
@@ -156,7 +158,7 @@ async fn watch(machines: &Machines, frozen: &[usize], writes: &[Writes]) {
             timeout(PROMPT, knows_a_leader(node)).await.unwrap_or_else(|_| panic!("{}", at_once("a status")));
             // A follower that has no credit for what the others commit cannot serve a linearizable read from
             // its map now.
-            if !frozen.contains(&place) || (place == leader && frozen.len() == nodes.len()) {
+            if !frozen.contains(&index) || (index == leader && frozen.len() == nodes.len()) {
                 let read = timeout(PROMPT, node.get(KEPT)).await;
                 let found = read.unwrap_or_else(|_| panic!("{}", at_once("a read index")));
                 assert_eq!(found.expect("a read"), Some("1".to_owned()));

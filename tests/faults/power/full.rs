@@ -8,11 +8,11 @@ use tokio::time::{Instant, timeout};
 use tonic::{Code, Status};
 
 use super::disks::FileSystem;
-use super::machines::{FILLER, LARGEST_VALUE_BYTES, Machines, OUTCOME, PULSE, SMALL_SEGMENTS, Tally};
-use crate::support::{Node, PATIENCE, pause};
+use super::machines::{FILLER, LARGEST_VALUE_BYTES, Machines, OUTCOME, PROBE_KEY, SMALL_SEGMENTS, Tally};
+use crate::support::{Node, TIMEOUT, pause};
 
 /// How often each node is checked while disks are full. Each time, writes must succeed where they can.
-const LOOKS: usize = 20;
+const CHECKS: usize = 20;
 
 /// The longest a response may take that needs no other node.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -128,9 +128,9 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
     let mut filler = Filler::default();
     fill_up(machines, &mut filler, leader, &victims).await;
     let (leader, _) = machines.roles().await;
-    for place in 0..LOOKS {
-        let node = &machines.bench.cluster.nodes[place % 3];
-        if place % 3 != leader && victims.contains(&(place % 3)) {
+    for index in 0..CHECKS {
+        let node = &machines.bench.cluster.nodes[index % 3];
+        if index % 3 != leader && victims.contains(&(index % 3)) {
             // It has no credit for what the others have committed since, so it cannot serve a linearizable
             // read from its own map now.
             filler.expect_behind_in(node).await;
@@ -156,9 +156,9 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
     }
 
     victims.iter().for_each(|victim| machines.disks[*victim].free());
-    machines.bench.cluster.heal(PULSE, "1").await;
+    machines.bench.cluster.heal(PROBE_KEY, "1").await;
     let tally = machines.settle(work).await;
-    room_again(machines).await;
+    free_space(machines).await;
     for node in &machines.bench.cluster.nodes {
         filler.expect_in(node).await;
     }
@@ -179,7 +179,7 @@ async fn round(machines: &mut Machines, kind: Full) -> Tally {
 async fn fill_up(machines: &Machines, filler: &mut Filler, through: usize, victims: &[usize]) {
     let begun = Instant::now();
     loop {
-        assert!(begun.elapsed() < PATIENCE, "the disks of {victims:?} are full, but no status reports it");
+        assert!(begun.elapsed() < TIMEOUT, "the disks of {victims:?} are full, but no status reports it");
         let mut refused = false;
         for answer in filler.set(&machines.bench.cluster.nodes[through], AT_ONCE).await {
             match answer {
@@ -198,20 +198,20 @@ async fn fill_up(machines: &Machines, filler: &mut Filler, through: usize, victi
             }
         }
         let statuses = machines.statuses().await;
-        let told = victims.iter().all(|victim| statuses[*victim].disk_full);
+        let reported = victims.iter().all(|victim| statuses[*victim].disk_full);
         let all_full = victims.len() == statuses.len();
         let with_space = |status: &v1::StatusResponse| status.role == "leader" && !status.disk_full;
-        if told && if all_full { refused } else { statuses.iter().any(with_space) } {
+        if reported && if all_full { refused } else { statuses.iter().any(with_space) } {
             return;
         }
     }
 }
 
 /// Waits until no node reports a full disk: each checks for space now and then.
-async fn room_again(machines: &Machines) {
+async fn free_space(machines: &Machines) {
     let begun = Instant::now();
     while machines.statuses().await.iter().any(|status| status.disk_full) {
-        assert!(begun.elapsed() < PATIENCE, "there is space, but a node does not notice");
+        assert!(begun.elapsed() < TIMEOUT, "there is space, but a node does not notice");
         pause().await;
     }
 }

@@ -52,7 +52,7 @@ fn instrument_a_cut_loses_what_was_not_flushed_and_keeps_what_was() {
 
 #[test]
 #[ignore = "loop devices and mounts, needs root: cargo test --test faults power -- --ignored instrument"]
-fn instrument_a_full_disk_has_no_room_until_it_is_freed() {
+fn instrument_a_full_disk_has_no_space_until_it_is_freed() {
     let directory = Directory::make();
     for kind in KINDS {
         let at = directory.path().join(format!("{kind:?}"));
@@ -76,10 +76,10 @@ fn instrument_a_frozen_disk_lets_writers_wait_until_it_thaws() {
         let disk = LoopDisk::make(kind, &at);
         let mut file = File::create_new(at.join("file")).expect("a file");
         disk.freeze();
-        let (told, hear) = mpsc::channel();
+        let (reported, hear) = mpsc::channel();
         let writer = std::thread::spawn(move || {
             file.write_all(b"at last").expect("the write waits and does not fail");
-            told.send(()).expect("the receiver exists");
+            reported.send(()).expect("the receiver exists");
         });
         let early = hear.recv_timeout(Duration::from_millis(300));
         disk.thaw();

@@ -12,7 +12,7 @@ use crate::workload::{Plan, Workload};
 /// Small segments, the smallest that hold the largest value: the log rolls often, and a full disk has an effect soon.
 pub(crate) const SMALL_SEGMENTS: &str = "--max-segment-bytes=256KiB";
 /// Segments that hold what clients write in several seconds. The first two are smaller: fill them first.
-pub(crate) const ROOMY_SEGMENTS: &str = "--max-segment-bytes=4MiB";
+pub(crate) const LARGE_SEGMENTS: &str = "--max-segment-bytes=4MiB";
 /// For all nodes: the largest value fits the segments.
 const LARGEST_VALUE: &str = "--max-value-bytes=64KiB";
 /// The largest value these nodes accept.
@@ -26,9 +26,9 @@ pub(crate) const FILLER: &str = "own/filler";
 /// A key that is set once.
 pub(crate) const KEPT: &str = "own/kept";
 /// A key that is set again and again.
-pub(crate) const PULSE: &str = "own/pulse";
+pub(crate) const PROBE_KEY: &str = "own/pulse";
 /// The keys that the rounds themselves write.
-const OWN_KEYS: [&str; 3] = [FILLER, KEPT, PULSE];
+const OWN_KEYS: [&str; 3] = [FILLER, KEPT, PROBE_KEY];
 
 const CLIENTS: usize = 16;
 /// Operations that each node must take before a round ends, to show that it serves again.
@@ -106,7 +106,7 @@ impl Machines {
         };
         let verdict = self.bench.settle(&name, operations).await;
         tally.histories = verdict.histories;
-        self.judge(&name, &verdict);
+        self.verify(&name, &verdict);
         tally
     }
 
@@ -119,26 +119,26 @@ impl Machines {
             client.delete(request).await.expect("the delete succeeds");
         }
         let verdict = self.bench.conclude().await;
-        self.judge("all of it", &verdict);
+        self.verify("all of it", &verdict);
         Tally { histories: verdict.histories, files: self.bench.files(), ..Tally::default() }
     }
 
-    fn judge(&self, what: &str, verdict: &Verdict) {
-        if verdict.complaints.is_empty() {
+    fn verify(&self, what: &str, verdict: &Verdict) {
+        if verdict.violations.is_empty() {
             return;
         }
         let history: String = self.bench.history.iter().map(|operation| format!("{operation}\n")).collect();
         std::fs::write(self.bench.directory().join("history.txt"), history).expect("space for the history");
-        for complaint in &verdict.complaints {
-            eprintln!("{:?}: {}", complaint.kind, complaint.text);
+        for violation in &verdict.violations {
+            eprintln!("{:?}: {}", violation.kind, violation.text);
         }
         panic!(
             "LOGRAFT_POWER_SEED={}, {what}: {} lost, {} not linearizable, {} complaints in all; the first about the key {}",
             self.seed,
             verdict.count(Kind::Lost),
             verdict.count(Kind::NotLinearizable),
-            verdict.complaints.len(),
-            verdict.complaints[0].key,
+            verdict.violations.len(),
+            verdict.violations[0].key,
         );
     }
 
@@ -166,7 +166,7 @@ impl Machines {
     /// The leader, and the others.
     pub(crate) async fn roles(&self) -> (usize, Vec<usize>) {
         let leader = self.bench.cluster.leader().await;
-        (leader, (0..self.disks.len()).filter(|place| *place != leader).collect())
+        (leader, (0..self.disks.len()).filter(|index| *index != leader).collect())
     }
 
     /// The status of each node.

@@ -135,16 +135,16 @@ impl<T> Node<T> {
     /// Finds out how far the ranges here reach.
     fn measure(&mut self) {
         let below = [&self.left, &self.right].into_iter().filter_map(|tree| Some(&tree.0.as_ref()?.reach));
-        let furthest = below.chain([&self.range.end]).max_by(|one, other| order_of_ends(one, other));
+        let furthest = below.chain([&self.range.end]).max_by(|one, other| compare_ends(one, other));
         self.reach = furthest.expect("there is its own").clone();
     }
 }
 
 fn order(one: &KeyRange, other: &KeyRange) -> Ordering {
-    one.start.cmp(&other.start).then_with(|| order_of_ends(&one.end, &other.end))
+    one.start.cmp(&other.start).then_with(|| compare_ends(&one.end, &other.end))
 }
 
-fn order_of_ends(one: &Option<Bytes>, other: &Option<Bytes>) -> Ordering {
+fn compare_ends(one: &Option<Bytes>, other: &Option<Bytes>) -> Ordering {
     (one.is_none(), one).cmp(&(other.is_none(), other))
 }
 

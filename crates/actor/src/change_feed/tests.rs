@@ -65,7 +65,7 @@ fn revisions(watch: &mut Subscription) -> Vec<u64> {
 }
 
 #[test]
-fn a_change_wakes_only_those_whom_it_concerns() {
+fn a_change_wakes_only_matching_watchers() {
     let mut bench = Bench::new();
     let mut watches =
         [key("a"), key("ab"), prefix("a"), prefix("b"), prefix("")].map(|range| bench.watch(range));
@@ -77,7 +77,7 @@ fn a_change_wakes_only_those_whom_it_concerns() {
 }
 
 #[test]
-fn who_slept_for_long_is_not_behind_if_nothing_concerned_them() {
+fn an_idle_watcher_is_not_behind_if_no_change_matched() {
     let mut bench = Bench::new();
     let mut watch = bench.watch(key("a"));
     let value = "x".repeat(500);
@@ -93,7 +93,7 @@ fn who_slept_for_long_is_not_behind_if_nothing_concerned_them() {
 }
 
 #[test]
-fn who_has_heard_of_later_revisions_sleeps_until_the_node_has_them() {
+fn a_watcher_at_a_future_revision_sleeps_until_the_node_reaches_it() {
     let mut bench = Bench::new();
     let position = Position::parse("1-3").unwrap();
     let mut watch = bench.feed.subscribe(Watcher::new(key("a"), position), Tenant::default()).unwrap();
@@ -106,7 +106,7 @@ fn who_has_heard_of_later_revisions_sleeps_until_the_node_has_them() {
 }
 
 #[test]
-fn a_new_map_wakes_everybody() {
+fn replacing_the_store_wakes_all_watchers() {
     let bench = Bench::new();
     let mut watch = bench.watch(key("a"));
     bench.feed.publish(header(9), None, Some(Revision::new(9)), Vec::new());
@@ -115,15 +115,15 @@ fn a_new_map_wakes_everybody() {
 }
 
 #[test]
-fn the_end_is_told_and_nobody_begins_after_it() {
+fn closing_the_feed_ends_watches_and_rejects_new_ones() {
     let bench = Bench::new();
     let mut watch = bench.watch(key("a"));
     bench.feed.close();
     assert!(is_woken(&watch));
-    assert_eq!(watch.read(100), Err(NoFeed::Closed));
+    assert_eq!(watch.read(100), Err(FeedError::Closed));
     let late =
         bench.feed.subscribe(Watcher::new(key("a"), Position::at(Revision::new(1))), Tenant::default());
-    assert_eq!(late.map(drop), Err(NoFeed::Closed));
+    assert_eq!(late.map(drop), Err(FeedError::Closed));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn one_more_watch_than_allowed_is_refused_until_another_ends() {
     let begin =
         |range| bench.feed.subscribe(Watcher::new(range, Position::at(Revision::new(1))), Tenant::default());
     let mut watches: Vec<_> = (0..MAX_WATCHES).map(|_| begin(prefix("p")).unwrap()).collect();
-    assert_eq!(begin(key("a")).map(drop), Err(NoFeed::Full));
+    assert_eq!(begin(key("a")).map(drop), Err(FeedError::Full));
     watches.pop();
     drop(begin(key("a")).unwrap());
     drop(begin(key("a")).unwrap());

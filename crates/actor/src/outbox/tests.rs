@@ -56,12 +56,14 @@ fn pitfall_78_the_queue_to_a_peer_that_takes_nothing_stays_bounded() {
     }
     let newest = outbox.lock().appends.back().map(|(request, _)| request.request_id);
     assert_eq!(newest, Some(10_000), "the newest entries are not the ones dropped");
-    let Parcel::Heartbeat(heartbeat) = outbox.next_urgent().now_or_never().unwrap() else { panic!() };
+    let OutboundMessage::Heartbeat(heartbeat) = outbox.next_urgent().now_or_never().unwrap() else {
+        panic!()
+    };
     assert_eq!(heartbeat.request_id, 10_000, "one heartbeat, the newest");
 }
 
 #[test]
-fn all_that_the_core_lets_out_at_a_time_is_delivered_in_order() {
+fn a_full_inflight_window_is_delivered_in_order() {
     let limits = Limits::default();
     let outbox = linked(&limits);
     let count = limits.max_inflight_messages as u64;
@@ -99,15 +101,15 @@ fn pitfall_80_heartbeats_and_votes_wait_behind_nothing() {
         RequestVote { term: Term::new(2), last: EntryId::ORIGIN, pre_vote: true, leadership_transfer: false };
     outbox.push(PeerMessage::Heartbeat(append(99, 0)));
     outbox.push(PeerMessage::Vote(vote));
-    assert!(matches!(outbox.next_urgent().now_or_never(), Some(Parcel::Vote(_))));
-    assert!(matches!(outbox.next_urgent().now_or_never(), Some(Parcel::Heartbeat(_))));
+    assert!(matches!(outbox.next_urgent().now_or_never(), Some(OutboundMessage::Vote(_))));
+    assert!(matches!(outbox.next_urgent().now_or_never(), Some(OutboundMessage::Heartbeat(_))));
     assert!(outbox.next_urgent().now_or_never().is_none(), "entries or requests count as urgent");
     assert!(outbox.next_append().now_or_never().is_some());
     assert!(outbox.next_forward().now_or_never().is_some());
 }
 
 #[tokio::test]
-async fn a_request_whose_time_is_over_does_not_leave_and_others_bring_what_is_left() {
+async fn an_expired_forward_is_not_sent_and_others_carry_their_remaining_timeout() {
     let outbox = linked(&Limits::default());
     outbox.push_forward(forward(1, 1, 5)).unwrap();
     outbox.push_forward(forward(2, 1, 60_000)).unwrap();
@@ -120,16 +122,16 @@ async fn a_request_whose_time_is_over_does_not_leave_and_others_bring_what_is_le
 }
 
 #[test]
-fn a_word_to_take_over_leaves_before_a_heartbeat_and_never_without_a_link() {
+fn timeout_now_is_sent_before_a_heartbeat_and_never_without_a_link() {
     let outbox = linked(&Limits::default());
-    let word = TimeoutNow { term: Term::new(2), last: EntryId::ORIGIN };
+    let request = TimeoutNow { term: Term::new(2), last: EntryId::ORIGIN };
     outbox.push(PeerMessage::Heartbeat(append(9, 0)));
-    outbox.push(PeerMessage::TimeoutNow(word));
-    let Some(Parcel::TimeoutNow(first)) = outbox.next_urgent().now_or_never() else { panic!() };
-    assert_eq!(first, word);
-    assert!(matches!(outbox.next_urgent().now_or_never(), Some(Parcel::Heartbeat(_))));
+    outbox.push(PeerMessage::TimeoutNow(request));
+    let Some(OutboundMessage::TimeoutNow(first)) = outbox.next_urgent().now_or_never() else { panic!() };
+    assert_eq!(first, request);
+    assert!(matches!(outbox.next_urgent().now_or_never(), Some(OutboundMessage::Heartbeat(_))));
     outbox.link_down();
-    outbox.push(PeerMessage::TimeoutNow(word));
+    outbox.push(PeerMessage::TimeoutNow(request));
     outbox.link_up();
     assert!(outbox.next_urgent().now_or_never().is_none(), "the leader may have gone on");
 }
@@ -148,7 +150,7 @@ fn what_waits_without_a_link_is_handed_back_and_only_the_newest_vote_request_is_
         outbox.push_forward(forward(id, 10, 5000)).unwrap();
     }
     outbox.push(entries(1, KIB));
-    let Some(Parcel::Vote(newest)) = outbox.next_urgent().now_or_never() else { panic!() };
+    let Some(OutboundMessage::Vote(newest)) = outbox.next_urgent().now_or_never() else { panic!() };
     assert_eq!(newest, vote(3));
     let ids: Vec<_> = outbox.link_down().into_iter().map(|forward| forward.id).collect();
     assert_eq!(ids, [1, 2, 3].map(ForwardId));
@@ -165,7 +167,7 @@ fn a_notice_that_replaces_a_heartbeat_wants_its_response() {
         for is_notice in is_notice {
             outbox.push(PeerMessage::Heartbeat(AppendEntries { is_notice, ..append(1, 0) }));
         }
-        let Some(Parcel::Heartbeat(sent)) = outbox.next_urgent().now_or_never() else { panic!() };
+        let Some(OutboundMessage::Heartbeat(sent)) = outbox.next_urgent().now_or_never() else { panic!() };
         assert_eq!(sent.is_notice, leaves_as_notice, "{is_notice:?}");
     }
 }
@@ -177,7 +179,7 @@ fn notice(request_id: u64) -> PeerMessage {
 /// The id of the heartbeat or notice that would leave now.
 fn leaving(outbox: &Outbox) -> Option<u64> {
     match outbox.next_urgent().now_or_never()? {
-        Parcel::Heartbeat(heartbeat) => Some(heartbeat.request_id),
+        OutboundMessage::Heartbeat(heartbeat) => Some(heartbeat.request_id),
         other => panic!("{other:?}"),
     }
 }
@@ -215,7 +217,7 @@ fn a_peer_that_has_clients_gets_every_notice_at_once() {
 }
 
 #[test]
-fn on_a_new_link_a_peer_has_clients_until_it_says_otherwise() {
+fn on_a_new_link_a_peer_has_clients_until_it_reports_otherwise() {
     let outbox = holding();
     outbox.link_down();
     outbox.link_up();

@@ -5,7 +5,7 @@ use std::path::Path;
 use bytes::Bytes;
 use lograft_kv::{Command, Store};
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseFile, DatabaseHeader, Progress};
+use lograft_storage::snapshot::{Progress, SnapshotFile, SnapshotHeader};
 use lograft_types::{EntryId, LogIndex, Member, Membership, Term};
 
 use super::{CLUSTER, NODE};
@@ -23,14 +23,14 @@ pub fn store(keys: u64, value_bytes: usize) -> Store {
 }
 
 /// Writes the database file of that store.
-pub fn database_file(dir: &Path, keys: u64, value_bytes: usize) -> DatabaseFile<HostOs> {
-    write_database(dir, &store(keys, value_bytes))
+pub fn snapshot_file(dir: &Path, keys: u64, value_bytes: usize) -> SnapshotFile<HostOs> {
+    write_snapshot(dir, &store(keys, value_bytes))
 }
 
 /// What the database file of a cluster of one node in this state says about itself.
-pub(super) fn header_of(store: &Store) -> DatabaseHeader {
+pub(super) fn snapshot_header(store: &Store) -> SnapshotHeader {
     let peer_urls = vec!["http://127.0.0.1:2380".to_owned()];
-    DatabaseHeader {
+    SnapshotHeader {
         cluster: CLUSTER,
         last: EntryId::new(Term::new(3), store.applied()),
         revision: store.revision(),
@@ -41,9 +41,9 @@ pub(super) fn header_of(store: &Store) -> DatabaseHeader {
 }
 
 /// Writes that file.
-pub fn write_database(dir: &Path, store: &Store) -> DatabaseFile<HostOs> {
-    let lines = lograft_node::database_lines(store.lines());
-    let mut writer = lograft_node::database_writer(HostOs, dir, header_of(store), lines);
+pub fn write_snapshot(dir: &Path, store: &Store) -> SnapshotFile<HostOs> {
+    let lines = lograft_node::snapshot_lines(store.lines());
+    let mut writer = lograft_node::snapshot_writer(HostOs, dir, snapshot_header(store), lines);
     loop {
         if let Progress::Done(file) = writer.step().expect("the disk works") {
             return file;

@@ -20,7 +20,7 @@ use tonic_health::pb::health_server::{Health, HealthServer};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use lograft_actor::NodeHandle;
-use lograft_actor::shared_answer::SharedAnswer;
+use lograft_actor::single_flight::SingleFlight;
 
 /// How often a watch looks, and how old the answer may be that it gets.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,7 +37,7 @@ struct ServiceHealth {
 pub(super) struct HealthService {
     handle: NodeHandle,
     services: &'static [ServiceHealth],
-    last: SharedAnswer<State>,
+    last: SingleFlight<State>,
 }
 
 /// Whether the node runs and has a leader.
@@ -58,7 +58,7 @@ impl HealthService {
             ServiceHealth { name: "lograft.v1.Auth", needs_leader: true },
             ServiceHealth { name: "lograft.v1.Cluster", needs_leader: false },
         ];
-        Self { handle, services: SERVICES, last: SharedAnswer::default() }
+        Self { handle, services: SERVICES, last: SingleFlight::default() }
     }
 
     /// The services of the peer port.
@@ -67,7 +67,7 @@ impl HealthService {
             ServiceHealth { name: "", needs_leader: false },
             ServiceHealth { name: "lograft.v1.Raft", needs_leader: false },
         ];
-        Self { handle, services: SERVICES, last: SharedAnswer::default() }
+        Self { handle, services: SERVICES, last: SingleFlight::default() }
     }
 
     pub(super) fn into_server(self) -> HealthServer<Self> {
@@ -90,7 +90,7 @@ async fn state(handle: NodeHandle) -> State {
 }
 
 impl ServiceHealth {
-    fn judge(self, handle: &NodeHandle, state: State) -> ServingStatus {
+    fn serving_status(self, handle: &NodeHandle, state: State) -> ServingStatus {
         match state {
             _ if self.needs_leader && handle.is_leaving() => ServingStatus::NotServing,
             State::Led => ServingStatus::Serving,
@@ -115,7 +115,7 @@ impl Health for HealthService {
                 format!("no service {} on this port", quote(name)),
             )));
         };
-        let status = watched.judge(&self.handle, state(self.handle.clone()).await);
+        let status = watched.serving_status(&self.handle, state(self.handle.clone()).await);
         Ok(Response::new(HealthCheckResponse { status: status.into() }))
     }
 
@@ -126,16 +126,16 @@ impl Health for HealthService {
         let watched = self.find(&request.into_inner().service);
         let (handle, last) = (self.handle.clone(), self.last.clone());
         let start = (handle, last, None);
-        let changes = stream::unfold(start, move |(handle, last, told)| async move {
+        let changes = stream::unfold(start, move |(handle, last, last_sent)| async move {
             loop {
                 let now = match watched {
                     Some(watched) => {
                         let since = Instant::now() - WATCH_INTERVAL;
-                        watched.judge(&handle, last.since(since, state(handle.clone())).await)
+                        watched.serving_status(&handle, last.since(since, state(handle.clone())).await)
                     }
                     None => ServingStatus::ServiceUnknown,
                 };
-                if told != Some(now) {
+                if last_sent != Some(now) {
                     let response = HealthCheckResponse { status: now.into() };
                     return Some((Ok(response), (handle, last, Some(now))));
                 }

@@ -328,13 +328,13 @@ where
 
 /// Protobuf, with the decode guard and our own errors.
 struct Codec<Req, Resp> {
-    guard: Option<&'static Nesting>,
+    nesting: Option<&'static Nesting>,
     types: PhantomData<fn() -> (Req, Resp)>,
 }
 
 impl<Req, Resp> Codec<Req, Resp> {
     const fn new(method: &Method) -> Self {
-        Self { guard: method.guard, types: PhantomData }
+        Self { nesting: method.nesting, types: PhantomData }
     }
 }
 
@@ -374,8 +374,8 @@ impl<Req: Message + Default, Resp> tonic::codec::Decoder for Codec<Req, Resp> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Req>, Status> {
-        if let Some(guard) = self.guard {
-            guard.check(buffer.chunk()).map_err(|error| status(&error))?;
+        if let Some(nesting) = self.nesting {
+            nesting.check(buffer.chunk()).map_err(|error| status(&error))?;
         }
         let unreadable = |error: prost::DecodeError| {
             format!("the request cannot be read: {}", shorten(&error.to_string()))

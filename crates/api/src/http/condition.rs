@@ -48,7 +48,7 @@ impl WriteCondition {
     ///
     /// # Errors
     /// The condition cannot be expressed, or there are several.
-    pub(super) fn of(headers: &HeaderMap, parameter: Option<u64>) -> Result<Self, Error> {
+    pub(super) fn from_headers(headers: &HeaderMap, parameter: Option<u64>) -> Result<Self, Error> {
         if headers.contains_key(IF_UNMODIFIED_SINCE) {
             return Err(Error::invalid(
                 "If-Unmodified-Since cannot be a condition, because keys have no time of modification: use If-Match",
@@ -158,7 +158,7 @@ pub(super) enum Verdict {
 
 impl ReadCondition {
     /// Reads the headers of a read.
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Self {
         let all = |name: &HeaderName| -> Option<String> {
             let values: Vec<_> = headers.get_all(name).iter().map(|value| value.as_bytes()).collect();
             (!values.is_empty()).then(|| String::from_utf8_lossy(&values.join(&b","[..])).into_owned())

@@ -39,7 +39,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> Result<String, Error> {
 /// Reads one key: its plain value, or a document.
 pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let (key_bytes, query) = key_and_query(&parts.uri, &["serializable"])?;
-    let condition = ReadCondition::of(&parts.headers);
+    let condition = ReadCondition::from_headers(&parts.headers);
     let get = v1::GetRequest { serializable: query.flag("serializable")?, key_bytes, ..Default::default() };
     let found = call.clone().get(get).await?;
     let header = found.header.unwrap_or_default();
@@ -71,7 +71,7 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
 /// Stores the body.
 pub(super) async fn put(call: Call, parts: Parts, value_bytes: Bytes) -> HandlerResult {
     let (key_bytes, query) = key_and_query(&parts.uri, &PUT_PARAMETERS)?;
-    let condition = WriteCondition::of(&parts.headers, query.number("if_mod_revision")?)?;
+    let condition = WriteCondition::from_headers(&parts.headers, query.number("if_mod_revision")?)?;
     let set = v1::SetRequest {
         key_bytes,
         value_bytes,
@@ -131,7 +131,7 @@ async fn set_existing(call: Call, mut set: v1::SetRequest) -> Result<v1::SetResp
 pub(super) async fn delete(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
     let known = ["if_mod_revision", "prev_kv", "if_lease", "issued_revision"];
     let (key_bytes, query) = key_and_query(&parts.uri, &known)?;
-    let condition = WriteCondition::of(&parts.headers, query.number("if_mod_revision")?)?;
+    let condition = WriteCondition::from_headers(&parts.headers, query.number("if_mod_revision")?)?;
     let delete = v1::DeleteRequest {
         key_bytes,
         if_mod_revision: condition.if_mod_revision(),

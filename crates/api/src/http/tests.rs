@@ -146,7 +146,7 @@ async fn head_is_get_without_the_body() {
 }
 
 #[tokio::test]
-async fn head_tells_the_length_that_get_would_have() {
+async fn head_returns_the_content_length_of_get() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "hello").await;
     for path in ["/v1/kv/k", "/v1/kv/none", "/v1/kv", "/v1/kv?limit=x", "/v1/status", "/livez", "/none"] {
@@ -171,7 +171,7 @@ impl Edge {
 }
 
 #[tokio::test]
-async fn every_key_has_its_place_in_the_path() {
+async fn every_key_can_be_written_as_a_path() {
     let edge = Edge::new();
     for (path, key) in [
         ("a/b", "a/b"),
@@ -194,10 +194,11 @@ async fn every_key_has_its_place_in_the_path() {
     ] {
         edge.send("PUT", &format!("/v1/kv/{path}"), path.to_owned()).await;
         let seen = edge.script.seen();
-        let ClientRequest::Write(lograft_kv::Command::Set { key: told, .. }) = &seen.last().unwrap().0 else {
+        let ClientRequest::Write(lograft_kv::Command::Set { key: seen_key, .. }) = &seen.last().unwrap().0
+        else {
             panic!("{seen:?}")
         };
-        assert_eq!(told, key.as_bytes(), "{path}");
+        assert_eq!(seen_key, key.as_bytes(), "{path}");
         assert_eq!(edge.get(&format!("/v1/kv/{path}")).await.body, path);
     }
 }
@@ -384,7 +385,7 @@ async fn keys_are_listed_in_pages() {
 }
 
 #[tokio::test]
-async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
+async fn each_node_error_has_its_status_and_outcome() {
     let edge = Edge::new();
     // The first write waits for the auth state.
     edge.send("PUT", "/v1/kv/k", "v").await;
@@ -416,7 +417,7 @@ async fn each_error_of_the_node_has_its_status_and_says_what_is_certain() {
 }
 
 #[tokio::test]
-async fn other_methods_and_paths_say_what_is_there() {
+async fn unknown_methods_and_paths_get_a_helpful_error() {
     let edge = Edge::new();
     for (path, allowed) in [
         ("/v1/kv", "GET, HEAD, DELETE"),
@@ -432,10 +433,10 @@ async fn other_methods_and_paths_say_what_is_there() {
         );
         assert_eq!(answer.header(ALLOW.as_str()), allowed);
     }
-    let of_key = edge.send("PATCH", "/v1/kv/k", "").await;
+    let key_response = edge.send("PATCH", "/v1/kv/k", "").await;
     for method in ["GET", "HEAD", "PUT", "POST", "DELETE"] {
         let is_served = edge.send(method, "/v1/kv/k", "").await.status() != 405;
-        assert_eq!(of_key.header(ALLOW.as_str()).contains(method), is_served, "{method}");
+        assert_eq!(key_response.header(ALLOW.as_str()).contains(method), is_served, "{method}");
     }
     assert_eq!(edge.send("PUT", "/v1/kv", "v").await.status(), 405);
     for (method, path) in [("HEAD", "/v1/backup"), ("GET", "/v1/snapshot"), ("HEAD", "/v1/snapshot")] {

@@ -22,7 +22,7 @@ use lograft_kv::Position;
 use lograft_proto::v1;
 
 const PARAMETERS: [&str; 10] =
-    ["key", "prefix", "start", "end", "from", "initial", "prev_kv", "no_set", "no_delete", "no_net"];
+    ["key", "prefix", "start", "end", "from", "initial", "prev_kv", "no_set", "no_delete", "no_coalesce"];
 
 /// The type of the response.
 pub(super) const EVENT_STREAM: &str = "text/event-stream";
@@ -41,7 +41,7 @@ pub(super) async fn get(call: Call, parts: Parts, _: Bytes) -> HandlerResult {
         prev_kv: query.flag("prev_kv")?,
         no_set: query.flag("no_set")?,
         no_delete: query.flag("no_delete")?,
-        no_net: query.flag("no_net")?,
+        no_coalesce: query.flag("no_coalesce")?,
         // It also shows a client, and everything in between, that the connection lives.
         progress: true,
         ..Default::default()
@@ -78,7 +78,7 @@ fn event(response: Result<v1::WatchResponse, Error>) -> Bytes {
         position => format!("id: {position}\n"),
     };
     // The end of a difference is worth an event, even if it tells no change.
-    if response.events.is_empty() && !response.restart && !response.net {
+    if response.events.is_empty() && !response.restart && !response.coalesced {
         // A comment, if there is no id: an event has at least a line.
         return if id.is_empty() { ":\n\n".into() } else { (id + "\n").into() };
     }

@@ -58,7 +58,7 @@ async fn an_invalid_token_does_not_hide_the_certificate_from_the_audit_log() {
 }
 
 #[tokio::test]
-async fn a_quiet_watch_ends_with_the_right_to_its_keys() {
+async fn an_idle_watch_ends_when_its_read_permission_is_revoked() {
     let log = NamedTempFile::new().unwrap();
     let api = audited(log.path(), false).with_auth().await;
     let mut watch = api.user("ann").watch(watch("a")).await.unwrap();

@@ -7,7 +7,7 @@ use super::*;
 use Reason::{PermissionDenied, Unauthenticated};
 
 /// Replaces the role of ann.
-async fn allow_ann(api: &Client, keys: v1::KeyRight) {
+async fn allow_ann(api: &Client, keys: v1::KeyPermission) {
     let role = v1::Role { name: "ann".to_owned(), keys: vec![keys], ..Default::default() };
     api.user("root").change(Change::SetRole(role)).await.unwrap();
 }
@@ -42,7 +42,7 @@ async fn a_token_needs_a_private_connection_and_takes_precedence_over_a_certific
 }
 
 #[tokio::test]
-async fn reads_need_the_right_over_all_that_they_may_return() {
+async fn reads_need_permission_for_every_key_they_may_return() {
     let api = Client::new().with_auth().await;
     let (ann, root) = (api.user("ann"), api.user("root"));
     let list = |prefix: &str| v1::ListRequest { prefix: prefix.to_owned(), ..Default::default() };
@@ -88,9 +88,9 @@ async fn only_operators_and_observers_see_and_change_the_cluster() {
 }
 
 #[tokio::test]
-async fn a_node_that_has_not_read_the_rights_yet_takes_them_from_a_confirmed_state() {
+async fn a_node_that_has_not_caught_up_authorizes_against_a_confirmed_state() {
     let dir = tempfile::tempdir().unwrap();
-    let file = lograft_actor::testing::database_file(dir.path(), 1, 1);
+    let file = lograft_actor::testing::snapshot_file(dir.path(), 1, 1);
     let api = Client::with_file(&file, |_| {}).with_auth().await;
     // Until it has applied the log again, it does not know that auth is enabled.
     api.handle().feed().publish(api.handle().feed().present(), None, None, Vec::new());
@@ -128,13 +128,13 @@ async fn a_user_with_all_the_leases_that_they_get_leaves_some_for_others() {
 }
 
 #[tokio::test]
-async fn a_refusal_never_says_not_applied_of_a_request_that_was_sent_before() {
+async fn a_denied_retry_is_never_reported_as_not_applied() {
     let api = Client::new().with_auth().await;
     let ann = api.user("ann");
     let set = |id: &str| v1::SetRequest { request_id: id.to_owned(), ..set("b") };
-    allow_ann(&api, v1::KeyRight { write: true, ..Default::default() }).await;
+    allow_ann(&api, v1::KeyPermission { write: true, ..Default::default() }).await;
     ann.set(set("1")).await.unwrap();
-    allow_ann(&api, v1::KeyRight::default()).await;
+    allow_ann(&api, v1::KeyPermission::default()).await;
     for (client, id, reason, outcome) in [
         (&ann, "1", PermissionDenied, WriteOutcome::Unknown),
         (&ann, "2", PermissionDenied, WriteOutcome::NotApplied),
@@ -149,7 +149,7 @@ async fn a_refusal_never_says_not_applied_of_a_request_that_was_sent_before() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_right_is_taken_away() {
+async fn a_watch_ends_when_its_permission_is_revoked() {
     let api = Client::new().with_auth().await;
     let (ann, root) = (api.user("ann"), api.user("root"));
     assert_eq!(reason(ann.watch(watch("")).await), PermissionDenied);
@@ -163,15 +163,15 @@ async fn a_watch_ends_when_its_right_is_taken_away() {
 }
 
 #[tokio::test]
-async fn a_right_may_be_over_keys_that_are_no_text() {
+async fn a_permission_may_cover_binary_keys() {
     let api = Client::new().with_auth().await;
-    let right = v1::KeyRight { prefix_bytes: vec![0xff].into(), read: true, ..Default::default() };
-    allow_ann(&api, right.clone()).await;
+    let permission = v1::KeyPermission { prefix_bytes: vec![0xff].into(), read: true, ..Default::default() };
+    allow_ann(&api, permission.clone()).await;
     let get = |key: &'static [u8]| v1::GetRequest { key_bytes: key.into(), ..Default::default() };
     api.user("ann").get(get(&[0xff, 0])).await.unwrap();
     assert_eq!(reason(api.user("ann").get(get(&[0xfe])).await), PermissionDenied);
     let shown = api.user("root").show_auth().await.unwrap();
-    assert!(shown.roles.iter().any(|role| role.keys == [right.clone()]), "{:?}", shown.roles);
+    assert!(shown.roles.iter().any(|role| role.keys == [permission.clone()]), "{:?}", shown.roles);
 }
 
 #[tokio::test]
@@ -230,7 +230,7 @@ async fn operators_are_warned_before_their_last_token_expires() {
 #[tokio::test]
 async fn the_write_permission_covers_conditions_leases_and_fencing_but_not_the_previous_value() {
     let api = Client::new().with_auth().await;
-    allow_ann(&api, v1::KeyRight { prefix: "b".to_owned(), write: true, ..Default::default() }).await;
+    allow_ann(&api, v1::KeyPermission { prefix: "b".to_owned(), write: true, ..Default::default() }).await;
     let ann = api.user("ann");
     ann.grant(grant(7)).await.unwrap();
     let first = v1::SetRequest { lease: 7, if_mod_revision: Some(0), ..set("b/1") };
@@ -298,7 +298,7 @@ async fn a_quiet_watch_ends_when_its_token_is_revoked_or_expires() {
 }
 
 #[tokio::test]
-async fn watches_backups_and_lists_of_members_are_refused_only_by_rights_that_a_majority_confirms() {
+async fn watches_backups_and_member_lists_are_denied_only_by_confirmed_auth_state() {
     let api = Client::new().with_auth().await;
     // The token may be so new that only other nodes know it.
     let unknown = api.bearer(&token::new());
@@ -313,9 +313,9 @@ async fn watches_backups_and_lists_of_members_are_refused_only_by_rights_that_a_
 }
 
 #[tokio::test]
-async fn a_role_has_as_many_watches_as_its_quota_and_the_metrics_tell_how_many() {
+async fn the_watch_quota_of_a_role_is_enforced_and_exported() {
     let api = Client::new().with_auth().await;
-    let keys = vec![KeyRight { prefix: "a".into(), read: true, write: false }];
+    let keys = vec![KeyPermission { prefix: "a".into(), read: true, write: false }];
     let role = Role { keys, quota: Resources { watches: 1, ..Resources::default() }, ..Role::default() };
     api.apply_as_root(AccessChange::SetRole { name: "ann".to_owned(), role }).await;
     let ann = api.user("ann");

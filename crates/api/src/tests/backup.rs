@@ -1,6 +1,6 @@
 //! Backups of a scripted node whose database file is real.
 
-use lograft_actor::testing::{database_file, store, write_database};
+use lograft_actor::testing::{snapshot_file, store, write_snapshot};
 use lograft_service::MAX_BACKUPS;
 
 use super::*;
@@ -46,14 +46,14 @@ async fn start_all(api: &Client) -> Vec<Stream<v1::BackupChunk>> {
 }
 
 /// A client of a node that aborts a stalled backup only after the test has timed out.
-fn without_stall_limit(file: &DatabaseFile<HostOs>) -> Client {
+fn without_stall_limit(file: &SnapshotFile<HostOs>) -> Client {
     Client::with_file(file, |config| config.timing.backup_stall = 10 * STEP_TIMEOUT)
 }
 
 #[tokio::test]
 async fn a_backup_is_the_file_byte_for_byte_even_when_it_was_removed() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), KEYS, VALUE_BYTES);
+    let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = without_stall_limit(&file);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
     let expected = std::fs::read(file.path()).unwrap();
@@ -65,9 +65,9 @@ async fn a_backup_is_the_file_byte_for_byte_even_when_it_was_removed() {
 }
 
 #[tokio::test]
-async fn a_backup_that_nobody_reads_ends_when_rights_begin_to_be_checked() {
+async fn an_unread_backup_ends_when_auth_is_enabled() {
     let dir = tempfile::tempdir().unwrap();
-    let api = without_stall_limit(&database_file(dir.path(), KEYS, VALUE_BYTES));
+    let api = without_stall_limit(&snapshot_file(dir.path(), KEYS, VALUE_BYTES));
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
     let api = api.with_auth().await;
     start_all(&api.user("root")).await;
@@ -75,24 +75,24 @@ async fn a_backup_that_nobody_reads_ends_when_rights_begin_to_be_checked() {
 }
 
 /// Changes a bit of a file.
-fn damage(file: &DatabaseFile<HostOs>, at: u64) {
+fn corrupt(file: &SnapshotFile<HostOs>, at: u64) {
     let mut bytes = std::fs::read(file.path()).unwrap();
     bytes[usize::try_from(at).unwrap()] ^= 1;
     std::fs::write(file.path(), bytes).unwrap();
 }
 
 #[tokio::test]
-async fn a_damaged_file_never_passes_for_a_backup_and_the_next_backup_is_good() {
-    let size_bytes = database_file(tempfile::tempdir().unwrap().path(), KEYS, VALUE_BYTES).size_bytes();
+async fn a_corrupt_snapshot_fails_the_backup_and_the_next_backup_succeeds() {
+    let size_bytes = snapshot_file(tempfile::tempdir().unwrap().path(), KEYS, VALUE_BYTES).size_bytes();
     // The second block is only read on the way.
     let second = size_bytes / 4 * 3;
     for at in [20, second, size_bytes - 20] {
         let dir = tempfile::tempdir().unwrap();
-        let next = database_file(dir.path(), KEYS + 1, VALUE_BYTES);
-        let file = database_file(dir.path(), KEYS, VALUE_BYTES);
+        let next = snapshot_file(dir.path(), KEYS + 1, VALUE_BYTES);
+        let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
         let api = without_stall_limit(&file);
         api.script.repairs_with(SnapshotInfo::from(&next));
-        damage(&file, at);
+        corrupt(&file, at);
         let mut backup = api.backup_chunks(Default::default()).await.unwrap();
         if at == second {
             let error = read(&mut backup).await.map(drop).unwrap_err();
@@ -111,7 +111,7 @@ async fn a_damaged_file_never_passes_for_a_backup_and_the_next_backup_is_good() 
 async fn a_node_that_can_write_no_file_gives_the_same_bytes_from_memory() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(KEYS, VALUE_BYTES);
-    let would_be = write_database(dir.path(), &store);
+    let would_be = write_snapshot(dir.path(), &store);
     let api = Client::new();
     api.script.cannot_write(store);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
@@ -119,9 +119,9 @@ async fn a_node_that_can_write_no_file_gives_the_same_bytes_from_memory() {
 }
 
 #[tokio::test]
-async fn a_backup_says_when_it_was_taken_to_those_who_want_to_know() {
+async fn a_backup_has_a_timestamp_on_request() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), KEYS, VALUE_BYTES);
+    let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = without_stall_limit(&file);
     let whole = std::fs::read(file.path()).unwrap();
     let mut backup =
@@ -130,16 +130,16 @@ async fn a_backup_says_when_it_was_taken_to_those_who_want_to_know() {
     assert!(bytes.starts_with(&whole));
     let copy = dir.path().join("copy");
     std::fs::write(&copy, &bytes).unwrap();
-    let copy = DatabaseFile::open(&HostOs, &copy, None).unwrap();
+    let copy = SnapshotFile::open(&HostOs, &copy, None).unwrap();
     let stamp = copy.stamp().unwrap();
     assert_eq!((copy.id(), &*stamp.version), (file.id(), testing::VERSION));
     assert!(humantime::parse_rfc3339(&stamp.taken_at).is_ok(), "{stamp:?}");
 }
 
 #[tokio::test]
-async fn backups_are_few_and_each_gives_its_place_back() {
+async fn concurrent_backups_are_limited_and_each_releases_its_slot() {
     let dir = tempfile::tempdir().unwrap();
-    let api = without_stall_limit(&database_file(dir.path(), KEYS, VALUE_BYTES));
+    let api = without_stall_limit(&snapshot_file(dir.path(), KEYS, VALUE_BYTES));
     let backups = start_all(&api).await;
     assert_eq!(reason(api.backup_chunks(Default::default()).await), Reason::Overloaded);
     drop(backups);
@@ -151,7 +151,7 @@ async fn backups_are_few_and_each_gives_its_place_back() {
 #[tokio::test]
 async fn a_receiver_that_stalls_is_cut_off_and_learns_it() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), KEYS, VALUE_BYTES);
+    let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let api = Client::with_file(&file, |config| config.timing.backup_stall = BRIEF);
     let mut stalled = start_all(&api).await;
     // A slot is freed although no client has disconnected.
@@ -164,7 +164,7 @@ async fn a_receiver_that_stalls_is_cut_off_and_learns_it() {
 #[tokio::test]
 async fn a_slow_receiver_that_takes_something_now_and_then_gets_all() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), KEYS, VALUE_BYTES);
+    let file = snapshot_file(dir.path(), KEYS, VALUE_BYTES);
     let stall = Duration::from_secs(2);
     let api = Client::with_file(&file, |config| config.timing.backup_stall = stall);
     let mut backup = api.backup_chunks(Default::default()).await.unwrap();
@@ -178,9 +178,9 @@ async fn a_slow_receiver_that_takes_something_now_and_then_gets_all() {
 }
 
 #[tokio::test]
-async fn a_node_gives_what_it_has_without_asking_a_majority_if_told_so() {
+async fn a_serializable_backup_needs_no_quorum() {
     let dir = tempfile::tempdir().unwrap();
-    let api = without_stall_limit(&database_file(dir.path(), KEYS, VALUE_BYTES));
+    let api = without_stall_limit(&snapshot_file(dir.path(), KEYS, VALUE_BYTES));
     // A node that has just started first tries to catch up.
     api.set(set("a")).await.unwrap();
     for serializable in [true, false] {

@@ -72,10 +72,12 @@ async fn only_a_set_that_needs_it_is_a_transaction() {
     };
     assert!(matches!(command(set("k")).await, Command::Set { .. }));
     let marked = v1::SetRequest { request_id: "a".to_owned(), issued_revision: 7, ..set("k") };
-    let Command::Once(once, inner) = command(marked.clone()).await else { panic!() };
-    assert_eq!((once.id.as_str(), once.issued), ("a", Some(Revision::new(7))));
+    let Command::Idempotent(request_id, inner) = command(marked.clone()).await else { panic!() };
+    assert_eq!((request_id.id.as_str(), request_id.issued), ("a", Some(Revision::new(7))));
     assert!(matches!(*inner, Command::Set { .. }));
-    let Command::Once(_, inner) = command(v1::SetRequest { prev_kv: true, ..marked }).await else { panic!() };
+    let Command::Idempotent(_, inner) = command(v1::SetRequest { prev_kv: true, ..marked }).await else {
+        panic!()
+    };
     assert!(matches!(*inner, Command::Txn(_)), "the response has to be remembered whole");
     for set in [
         v1::SetRequest { prev_kv: true, ..set("k") },

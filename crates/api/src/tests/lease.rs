@@ -23,7 +23,7 @@ fn assert_not_applied<T>(result: Result<T, Error>, reason: Reason) {
 }
 
 #[tokio::test]
-async fn a_lease_that_nobody_can_have_is_refused() {
+async fn an_invalid_lease_is_rejected() {
     let api = Client::new();
     for ttl_ms in [0, 86_400_001] {
         let refused = invalid(api.grant(v1::GrantRequest { ttl_ms, ..Default::default() }).await);

@@ -16,13 +16,13 @@ use futures_util::stream::{BoxStream, StreamExt};
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::testing::{CLUSTER, Script, node};
 use lograft_actor::{NodeHandle, RequestOptions};
-use lograft_kv::{AccessChange, Command, KeyRight, Role, Signer};
+use lograft_kv::{AccessChange, Command, KeyPermission, Role, UserRef};
 use lograft_node::{ClientRequest, Limits, RequestError, SnapshotInfo};
 use lograft_proto::v1;
 use lograft_proto::v1::change_auth_request::Change;
 use lograft_service::{Error, Reason, Remote, ServiceConfig, WriteOutcome};
 use lograft_storage::HostOs;
-use lograft_storage::database::DatabaseFile;
+use lograft_storage::snapshot::SnapshotFile;
 use lograft_types::token;
 
 use crate::call::Call;
@@ -70,7 +70,7 @@ impl Client {
     }
 
     /// A client of a node that has this snapshot.
-    pub(crate) fn with_file(file: &DatabaseFile<HostOs>, configure: impl FnOnce(&mut ServiceConfig)) -> Self {
+    pub(crate) fn with_file(file: &SnapshotFile<HostOs>, configure: impl FnOnce(&mut ServiceConfig)) -> Self {
         let client = Self::configured(Limits::default(), |config| {
             config.files = SnapshotFiles::new(file.path().parent().unwrap(), CLUSTER);
             configure(config);
@@ -120,7 +120,11 @@ impl Client {
 
     /// Changes the auth state as root, without the service.
     async fn apply_as_root(&self, change: AccessChange) {
-        self.apply(Command::By(Signer::User("root".to_owned()), Box::new(Command::Access(change)))).await;
+        self.apply(Command::Authenticated(
+            UserRef::User("root".to_owned()),
+            Box::new(Command::Access(change)),
+        ))
+        .await;
     }
 
     async fn change(&self, change: Change) -> Result<v1::ChangeAuthResponse, Error> {
@@ -130,10 +134,11 @@ impl Client {
     /// Adds users: root may do everything, ann may read the prefix `a` and grant leases, eyes is an observer, and saver may
     /// take backups. Sets the keys `a` and `b`.
     async fn with_users(self) -> Self {
-        let right = |prefix: &'static str, write| KeyRight { prefix: prefix.into(), read: true, write };
+        let permission =
+            |prefix: &'static str, write| KeyPermission { prefix: prefix.into(), read: true, write };
         for (name, role) in [
-            ("root", Role { keys: vec![right("", true)], operator: true, ..Role::default() }),
-            ("ann", Role { keys: vec![right("a", false)], lease: true, ..Role::default() }),
+            ("root", Role { keys: vec![permission("", true)], operator: true, ..Role::default() }),
+            ("ann", Role { keys: vec![permission("a", false)], lease: true, ..Role::default() }),
             ("eyes", Role { observer: true, ..Role::default() }),
             ("saver", Role { backup: true, ..Role::default() }),
         ] {

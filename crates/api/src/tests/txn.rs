@@ -23,20 +23,20 @@ async fn written(json: &str) -> Txn {
 }
 
 #[test]
-fn what_an_unset_variable_leaves_is_no_bound_and_no_condition() {
-    for (json, said) in [
+fn an_empty_bound_or_condition_is_rejected() {
+    for (json, expected) in [
         (r#"{"success":[{"delete_range":{"start":"a","end":""}}]}"#, "a start or an end is empty"),
         (r#"{"success":[{"list":{"end64":""}}]}"#, "a start or an end is empty"),
         (r#"{"if_lease":null}"#, "an id: a number"),
     ] {
         let error = parse_txn(json).unwrap_err();
-        assert!(error.contains(said), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 
 #[tokio::test]
-async fn what_no_node_takes_is_refused_in_words() {
-    for (json, said) in [
+async fn an_invalid_transaction_is_rejected_with_an_explanation() {
+    for (json, expected) in [
         (r#"{"compare":[{"version":1}]}"#, "neither a key nor a prefix"),
         (r#"{"compare":[{"key":"a","prefix":"a","version":1}]}"#, "both a key and a prefix"),
         (r#"{"compare":[{"key":"a"}]}"#, "no operand"),
@@ -52,8 +52,8 @@ async fn what_no_node_takes_is_refused_in_words() {
         (r#"{"failure":[{"set":{"key":"a","value":"b"}},{"delete":{"key":"a"}}]}"#, "changes \"a\" twice"),
     ] {
         let error = error(submit(json).await);
-        let reason = if said.ends_with("twice") { Reason::DuplicateKey } else { Reason::InvalidRequest };
-        assert!(error.reason == reason && error.message().contains(said), "{error}");
+        let reason = if expected.ends_with("twice") { Reason::DuplicateKey } else { Reason::InvalidRequest };
+        assert!(error.reason == reason && error.message().contains(expected), "{error}");
     }
     let long = "x".repeat(4097);
     assert_eq!(

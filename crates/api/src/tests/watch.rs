@@ -31,7 +31,7 @@ async fn response(watch: &mut Stream<v1::WatchResponse>) -> v1::WatchResponse {
 }
 
 /// `=` for a Set, `-` for a deletion, with the revision.
-fn told(response: &v1::WatchResponse) -> Vec<String> {
+fn event_summaries(response: &v1::WatchResponse) -> Vec<String> {
     let show = |event: &v1::Event| {
         let kv = event.kv.as_ref().unwrap();
         let sign = if event.r#type() == v1::event::Type::Set { '=' } else { '-' };
@@ -41,7 +41,7 @@ fn told(response: &v1::WatchResponse) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_watch_says_at_once_where_it_begins_and_then_what_changes() {
+async fn a_watch_sends_its_start_position_at_once_and_then_changes() {
     let api = Client::new();
     set(&api, "a", "1").await;
     let mut watch = api.watch(v1::WatchRequest { prev_kv: true, ..from(0) }).await.unwrap();
@@ -62,11 +62,11 @@ async fn a_watch_says_at_once_where_it_begins_and_then_what_changes() {
 async fn a_position_ahead_of_the_whole_cluster_is_of_another_history() {
     let api = Client::new();
     set(&api, "a", "1").await;
-    let goes_on = |no_net| v1::WatchRequest { position: "1000".to_owned(), no_net, ..from(1001) };
+    let goes_on = |no_coalesce| v1::WatchRequest { position: "1000".to_owned(), no_coalesce, ..from(1001) };
     let mut watch = api.watch(goes_on(false)).await.unwrap();
     let batch = response(&mut watch).await;
     assert!(batch.restart);
-    assert_eq!((told(&batch), batch.complete_revision), (vec!["a=2".to_owned()], 2));
+    assert_eq!((event_summaries(&batch), batch.complete_revision), (vec!["a=2".to_owned()], 2));
     let mut exact = api.watch(goes_on(true)).await.unwrap();
     assert_eq!(reason(next(&mut exact).await), Reason::Compacted);
     // Who names a later revision may mean it.
@@ -76,7 +76,7 @@ async fn a_position_ahead_of_the_whole_cluster_is_of_another_history() {
 }
 
 #[tokio::test]
-async fn a_watch_of_another_history_hears_so_once_somebody_can_tell() {
+async fn a_watch_from_another_history_is_detected_once_there_is_a_leader() {
     let api = with_frequent_progress();
     set(&api, "a", "1").await;
     api.script.fail_with(RequestError::NoLeader { waited_ms: 1 });
@@ -88,33 +88,36 @@ async fn a_watch_of_another_history_hears_so_once_somebody_can_tell() {
 }
 
 #[tokio::test]
-async fn every_change_since_a_revision_is_told_but_for_what_is_not_wanted() {
+async fn every_change_since_a_revision_is_sent_unless_filtered_out() {
     let api = Client::new();
     set(&api, "a", "1").await;
     set(&api, "b", "1").await;
     delete(&api, "a").await;
     set(&api, "a", "2").await;
-    let of_a = || v1::WatchRequest { key: "a".to_owned(), ..from(2) };
+    let watch_a = || v1::WatchRequest { key: "a".to_owned(), ..from(2) };
     for (request, expected) in [
         (from(2), vec!["a=2", "b=3", "a-4", "a=5"]),
         (from(4), vec!["a-4", "a=5"]),
-        (of_a(), vec!["a=2", "a-4", "a=5"]),
-        (v1::WatchRequest { no_set: true, ..of_a() }, vec!["a-4"]),
-        (v1::WatchRequest { no_delete: true, ..of_a() }, vec!["a=2", "a=5"]),
+        (watch_a(), vec!["a=2", "a-4", "a=5"]),
+        (v1::WatchRequest { no_set: true, ..watch_a() }, vec!["a-4"]),
+        (v1::WatchRequest { no_delete: true, ..watch_a() }, vec!["a=2", "a=5"]),
         (v1::WatchRequest { prefix: "b".to_owned(), ..from(1) }, vec!["b=3"]),
     ] {
         let batch = response(&mut api.watch(request).await.unwrap()).await;
-        assert_eq!((told(&batch), batch.complete_revision, batch.net), (expected_of(&expected), 5, false));
+        assert_eq!(
+            (event_summaries(&batch), batch.complete_revision, batch.coalesced),
+            (to_strings(&expected), 5, false)
+        );
         assert_eq!(batch.header.unwrap().revision, 5);
     }
 }
 
-fn expected_of(told: &[&str]) -> Vec<String> {
-    told.iter().map(|told| (*told).to_owned()).collect()
+fn to_strings(items: &[&str]) -> Vec<String> {
+    items.iter().map(|item| (*item).to_owned()).collect()
 }
 
 #[tokio::test]
-async fn an_initial_watch_tells_what_is_there_in_portions() {
+async fn an_initial_watch_sends_the_current_state_in_batches() {
     let api = Client::new();
     for key in ["a", "b", "c"] {
         set(&api, key, "x".repeat(Limits::default().watch_response_bytes)).await;
@@ -122,15 +125,15 @@ async fn an_initial_watch_tells_what_is_there_in_portions() {
     let mut watch = api.watch(v1::WatchRequest { initial: true, ..Default::default() }).await.unwrap();
     for (key, restart, complete) in [("a=2", true, 0), ("b=3", false, 0), ("c=4", false, 4)] {
         let batch = response(&mut watch).await;
-        assert_eq!(told(&batch), [key]);
-        assert_eq!((batch.restart, batch.complete_revision, batch.net), (restart, complete, true));
+        assert_eq!(event_summaries(&batch), [key]);
+        assert_eq!((batch.restart, batch.complete_revision, batch.coalesced), (restart, complete, true));
     }
     set(&api, "b", "new").await;
-    assert_eq!(told(&response(&mut watch).await), ["b=5"]);
+    assert_eq!(event_summaries(&response(&mut watch).await), ["b=5"]);
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_from_the_position_of_another_node() {
+async fn a_watch_resumes_from_the_position_of_another_node() {
     let api = Client::new();
     for key in ["a", "b"] {
         set(&api, key, "1").await;
@@ -142,8 +145,11 @@ async fn a_watch_goes_on_from_the_position_of_another_node() {
         ("0-3", (vec!["a=2", "b=3"], true, "3")),
     ] {
         let batch = response(&mut api.watch(at(position)).await.unwrap()).await;
-        let (told_now, net, now) = expected;
-        assert_eq!((told(&batch), batch.net, &*batch.position), (expected_of(&told_now), net, now));
+        let (expected_events, coalesced, now) = expected;
+        assert_eq!(
+            (event_summaries(&batch), batch.coalesced, &*batch.position),
+            (to_strings(&expected_events), coalesced, now)
+        );
         assert_eq!(batch.restart, position.starts_with('0'));
     }
     // This node lags behind the one that the client has left, and cannot catch up for now.
@@ -153,16 +159,16 @@ async fn a_watch_goes_on_from_the_position_of_another_node() {
     assert_eq!((first.events.len(), &*first.position), (0, "2-4"));
     api.script.recover();
     set(&api, "c", "1").await;
-    assert_eq!(told(&response(&mut early).await), ["b=3", "c=4"]);
+    assert_eq!(event_summaries(&response(&mut early).await), ["b=3", "c=4"]);
     let refused = api.watch(at("here")).await.map(drop).unwrap_err();
     assert_eq!(refused.message(), "position must be that of an earlier response");
 }
 
 #[tokio::test]
-async fn who_is_behind_hears_the_difference_or_that_the_changes_are_gone() {
+async fn a_lagging_watch_gets_a_diff_or_a_compacted_error() {
     let api = Client::new();
     let mut slow = api.watch(from(0)).await.unwrap();
-    let mut strict = api.watch(v1::WatchRequest { no_net: true, ..from(0) }).await.unwrap();
+    let mut strict = api.watch(v1::WatchRequest { no_coalesce: true, ..from(0) }).await.unwrap();
     response(&mut slow).await;
     response(&mut strict).await;
     for _ in 0..17 {
@@ -176,19 +182,22 @@ async fn who_is_behind_hears_the_difference_or_that_the_changes_are_gone() {
         api.script.recover();
     };
     let (batch, ()) = tokio::join!(response(&mut slow), recover);
-    assert_eq!((told(&batch), batch.net, batch.restart), (vec!["a=18".to_owned()], true, false));
+    assert_eq!(
+        (event_summaries(&batch), batch.coalesced, batch.restart),
+        (vec!["a=18".to_owned()], true, false)
+    );
     let gone = error(next(&mut strict).await);
     assert_eq!(gone.reason, Reason::Compacted);
     assert!(gone.message().starts_with("the changes after revision 1 are gone"), "{gone}");
-    let mut late = api.watch(v1::WatchRequest { no_net: true, ..from(3) }).await.unwrap();
+    let mut late = api.watch(v1::WatchRequest { no_coalesce: true, ..from(3) }).await.unwrap();
     assert_eq!(reason(next(&mut late).await), Reason::Compacted);
 }
 
 #[tokio::test]
-async fn progress_is_told_while_nothing_changes_and_the_node_knows_a_leader() {
+async fn an_idle_watch_reports_progress_while_the_node_has_a_leader() {
     let api = with_frequent_progress();
-    let of_a = v1::WatchRequest { key: "a".to_owned(), progress: true, ..from(0) };
-    let mut watch = api.watch(of_a).await.unwrap();
+    let watch_a = v1::WatchRequest { key: "a".to_owned(), progress: true, ..from(0) };
+    let mut watch = api.watch(watch_a).await.unwrap();
     assert_eq!(response(&mut watch).await.complete_revision, 1);
     set(&api, "b", "").await;
     let quiet = response(&mut watch).await;
@@ -198,7 +207,7 @@ async fn progress_is_told_while_nothing_changes_and_the_node_knows_a_leader() {
 }
 
 #[tokio::test]
-async fn a_watch_tells_what_is_there_only_once_a_majority_has_confirmed_it() {
+async fn an_initial_watch_waits_for_quorum_confirmation() {
     let api = Client::new();
     let initial = || v1::WatchRequest { initial: true, ..from(0) };
     api.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5000 });
@@ -260,7 +269,7 @@ async fn a_watch_that_contradicts_itself_is_refused() {
 }
 
 #[tokio::test]
-async fn many_watches_with_much_to_tell_hold_up_no_write() {
+async fn many_busy_watches_delay_no_write() {
     let api = Client::new();
     for number in 0..1000 {
         set(&api, &number.to_string(), "").await;
@@ -285,14 +294,14 @@ async fn many_watches_with_much_to_tell_hold_up_no_write() {
 }
 
 #[tokio::test]
-async fn a_watch_that_nobody_reads_holds_up_no_other_of_its_tenant() {
+async fn an_unread_watch_blocks_no_other_watch_of_its_tenant() {
     let api = Client::new();
     set(&api, "a", "1").await;
     let (mut unread, mut read) = (api.watch(from(2)).await.unwrap(), api.watch(from(2)).await.unwrap());
     let watcher = Watcher::new(KeyRange::default(), Position::default());
     api.handle().feed().subscribe(watcher, Tenant::default()).unwrap().queue.spend(MIB);
     assert!(unread.next().now_or_never().is_none(), "it waits for its turn");
-    assert_eq!(told(&response(&mut read).await), ["a=2"]);
+    assert_eq!(event_summaries(&response(&mut read).await), ["a=2"]);
 }
 
 #[tokio::test]

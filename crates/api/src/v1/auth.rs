@@ -1,6 +1,6 @@
 //! Roles, users and tokens.
 
-use lograft_kv::{AccessChange, KeyRight, Resources, Role, Token, User};
+use lograft_kv::{AccessChange, KeyPermission, Resources, Role, Token, User};
 use lograft_proto::v1;
 use lograft_service::{AuthOverview, Error};
 
@@ -11,13 +11,13 @@ impl Call {
     pub(crate) async fn show_auth(self) -> Result<v1::ShowAuthResponse, Error> {
         let reply = self.service().show_auth(&self.context).await?;
         let AuthOverview { access, usage } = reply.value;
-        let roles = access.roles.iter().map(|(name, of)| role(name, of, usage.get(name).copied()));
+        let roles = access.roles.iter().map(|(name, stored)| role(name, stored, usage.get(name).copied()));
         Ok(v1::ShowAuthResponse {
             header: header(reply.header),
             enabled: access.enabled,
             roles: roles.collect(),
-            users: access.users.iter().map(|(name, of)| user(name, of)).collect(),
-            tokens: access.users.iter().flat_map(|(name, of)| tokens(name, of)).collect(),
+            users: access.users.iter().map(|(name, stored)| user(name, stored)).collect(),
+            tokens: access.users.iter().flat_map(|(name, stored)| tokens(name, stored)).collect(),
         })
     }
 
@@ -25,8 +25,8 @@ impl Call {
         self,
         request: v1::ChangeAuthRequest,
     ) -> Result<v1::ChangeAuthResponse, Error> {
-        let of = self.service().change_auth(&self.context, access_change(request)?).await?;
-        Ok(v1::ChangeAuthResponse { header: header(of) })
+        let reply_header = self.service().change_auth(&self.context, access_change(request)?).await?;
+        Ok(v1::ChangeAuthResponse { header: header(reply_header) })
     }
 }
 
@@ -36,8 +36,8 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
         Some(Change::Enabled(true)) => AccessChange::Enable,
         Some(Change::Enabled(false)) => AccessChange::Disable,
         Some(Change::SetRole(v1::Role { name, keys, operator, observer, backup, lease, quota, used: _ })) => {
-            let keys = keys.into_iter().map(|v1::KeyRight { prefix, prefix_bytes, read, write }| {
-                Ok(KeyRight { prefix: either("prefix", (prefix, prefix_bytes))?, read, write })
+            let keys = keys.into_iter().map(|v1::KeyPermission { prefix, prefix_bytes, read, write }| {
+                Ok(KeyPermission { prefix: either("prefix", (prefix, prefix_bytes))?, read, write })
             });
             let keys = keys.collect::<Result<_, Error>>()?;
             let v1::Resources { keys: max_keys, bytes, leases, watches } = quota.unwrap_or_default();
@@ -63,14 +63,14 @@ fn access_change(request: v1::ChangeAuthRequest) -> Result<AccessChange, Error> 
 }
 
 fn role(name: &str, role: &Role, used: Option<Resources>) -> v1::Role {
-    let right = |right: &KeyRight| {
-        let (prefix, prefix_bytes) = text_or_bytes(&right.prefix);
-        v1::KeyRight { prefix, prefix_bytes, read: right.read, write: right.write }
+    let permission = |permission: &KeyPermission| {
+        let (prefix, prefix_bytes) = text_or_bytes(&permission.prefix);
+        v1::KeyPermission { prefix, prefix_bytes, read: permission.read, write: permission.write }
     };
     let resources =
         |Resources { keys, bytes, leases, watches }| v1::Resources { keys, bytes, leases, watches };
     let &Role { ref keys, operator, observer, backup, lease, quota } = role;
-    let (keys, quota) = (keys.iter().map(right).collect(), (!quota.is_nothing()).then(|| resources(quota)));
+    let (keys, quota) = (keys.iter().map(permission).collect(), (!quota.is_zero()).then(|| resources(quota)));
     v1::Role {
         name: name.to_owned(),
         keys,

@@ -54,15 +54,20 @@ impl Call {
         self,
         request: v1::TransferLeadershipRequest,
     ) -> Result<v1::TransferLeadershipResponse, Error> {
-        let Reply { header: of, value: (id, leader) } =
+        let Reply { header: reply_header, value: (id, leader) } =
             self.service().transfer_leadership(&self.context, &request.to).await?;
-        Ok(v1::TransferLeadershipResponse { header: header(of), leader_id: id.get(), leader })
+        Ok(v1::TransferLeadershipResponse { header: header(reply_header), leader_id: id.get(), leader })
     }
 
     pub(crate) async fn snapshot(self) -> Result<v1::SnapshotResponse, Error> {
-        let Reply { header: of, value: file } = self.service().snapshot(&self.context).await?;
+        let Reply { header: reply_header, value: file } = self.service().snapshot(&self.context).await?;
         let index = file.last.index.get();
-        Ok(v1::SnapshotResponse { header: header(of), index, keys: file.keys, size_bytes: file.size_bytes })
+        Ok(v1::SnapshotResponse {
+            header: header(reply_header),
+            index,
+            keys: file.keys,
+            size_bytes: file.size_bytes,
+        })
     }
 
     pub(crate) async fn backup_chunks(
@@ -136,7 +141,7 @@ fn member_list(reply: Reply<Members>) -> v1::MemberListResponse {
 pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
     let NodeStatus { node, version, ports, warnings, latencies, clock, disk_usage } = status;
     let port = |port: PortStatus| v1::PortStatus {
-        of: port.audience.to_owned(),
+        audience: port.audience.to_owned(),
         tls: port.is_tls,
         certificate_expires: port.certificate_expires_s,
         ca_expires: port.ca_expires_s,
@@ -160,8 +165,8 @@ pub fn status_response(status: NodeStatus) -> v1::StatusResponse {
         persisted_index: node.persisted_index.get(),
         keys: node.keys,
         log_size_bytes: node.log_size_bytes,
-        database_index: node.database_index.get(),
-        database_size_bytes: node.database_size_bytes,
+        snapshot_index: node.snapshot_index.get(),
+        snapshot_size_bytes: node.snapshot_size_bytes,
         pending_requests: node.pending_requests,
         refused_messages: node.refused_messages,
         disk_full: node.disk_full,
@@ -211,7 +216,7 @@ fn member(member: MemberStatus) -> v1::Member {
         added_index: member.added_index.get(),
         feature_level: member.feature_level.into(),
         no_auto_promote: member.no_auto_promote,
-        losses: member.losses,
+        data_loss_count: member.losses,
         waits_for: member.waits_for.unwrap_or_default(),
         copy_urls: member.copy_urls,
     }

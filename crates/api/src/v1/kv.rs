@@ -37,9 +37,10 @@ impl Call {
             prev_kv: delete.prev_kv,
         };
         let key = either("key", (delete.key, delete.key_bytes))?;
-        let Reply { header: of, value } = self.service().delete(&self.context, key, options).await?;
+        let Reply { header: reply_header, value } =
+            self.service().delete(&self.context, key, options).await?;
         Ok(v1::DeleteResponse {
-            header: header(of),
+            header: header(reply_header),
             deleted: value.deleted,
             prev_kv: value.prev.first().map(key_value),
         })
@@ -56,10 +57,11 @@ impl Call {
             request_id: request_id(std::mem::take(&mut delete.request_id), delete.issued_revision),
             range: deleted_range(delete, self.limits())?,
         };
-        let Reply { header: of, value } = self.service().delete_range(&self.context, request).await?;
+        let Reply { header: reply_header, value } =
+            self.service().delete_range(&self.context, request).await?;
         let bytes = value.prev.iter().map(KeyValue::size_bytes).sum();
         let response = move || v1::DeleteRangeResponse {
-            header: header(of),
+            header: header(reply_header),
             more: value.more,
             ..range_deleted(value.deleted, &value.prev)
         };
@@ -69,9 +71,13 @@ impl Call {
     pub(crate) async fn list(self, list: v1::ListRequest) -> Result<v1::ListResponse, Error> {
         let consistency = consistency(list.serializable);
         let selection = selection(list, self.limits())?;
-        let Reply { header: of, value } = self.service().list(&self.context, selection, consistency).await?;
+        let Reply { header: reply_header, value } =
+            self.service().list(&self.context, selection, consistency).await?;
         Ok(self
-            .offload(value.size_bytes(), move || v1::ListResponse { header: header(of), ..page(&value) })
+            .offload(value.size_bytes(), move || v1::ListResponse {
+                header: header(reply_header),
+                ..page(&value)
+            })
             .await)
     }
 }

@@ -16,10 +16,13 @@ impl Call {
         let mut converter = Converter { limits: self.limits(), only_serializable: None };
         let txn = Txn { if_lease, ..converter.txn(txn)? };
         let consistency = consistency(converter.only_serializable == Some(true));
-        let Reply { header: of, value } =
+        let Reply { header: reply_header, value } =
             self.service().txn(&self.context, txn, request_id, consistency).await?;
         Ok(self
-            .offload(value.size_bytes(), move || v1::TxnResponse { header: header(of), ..results(value) })
+            .offload(value.size_bytes(), move || v1::TxnResponse {
+                header: header(reply_header),
+                ..results(value)
+            })
             .await)
     }
 }

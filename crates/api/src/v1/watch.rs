@@ -44,10 +44,10 @@ impl Call {
         }
         let options = WatchOptions {
             sets: !watch.no_set,
-            deletions: !watch.no_delete,
+            deletes: !watch.no_delete,
             prev_kv: watch.prev_kv,
             progress: watch.progress,
-            coalesce: !watch.no_net,
+            coalesce: !watch.no_coalesce,
         };
         let (prefix, first) = ((watch.prefix, watch.prefix_bytes), (watch.start, watch.start_bytes));
         let range = key_range(prefix, first, (watch.end, watch.end_bytes), self.limits())?;
@@ -65,7 +65,7 @@ pub(crate) fn watch_response(batch: &WatchBatch, prev_kv: bool) -> v1::WatchResp
     v1::WatchResponse {
         header: header(batch.header),
         events: changes.changes.iter().map(|change| event(change, prev_kv)).collect(),
-        net: changes.is_difference,
+        coalesced: changes.is_diff,
         complete_revision: changes.position.complete.get(),
         restart: changes.starts_over,
         position: if batch.is_resumable { changes.position.to_string() } else { String::new() },

@@ -12,10 +12,10 @@ use lograft_node::{ClientRequest, RequestError};
 use lograft_proto::v1;
 use lograft_server::scripted_node::Port;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test]
-async fn who_is_in_line_for_a_lock_gets_it_in_turn() {
+async fn waiters_acquire_a_lock_in_order() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
@@ -42,7 +42,7 @@ async fn who_is_in_line_for_a_lock_gets_it_in_turn() {
 }
 
 #[tokio::test]
-async fn pitfall_124_who_has_no_key_has_no_lock_and_no_place_in_line() {
+async fn pitfall_124_deleting_its_key_removes_a_lock_holder_or_waiter() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
@@ -69,11 +69,11 @@ async fn pitfall_124_who_has_no_key_has_no_lock_and_no_place_in_line() {
     assert!(third.await.unwrap().unwrap().is_held());
     // Its late writes are refused from then on.
     let ended = async { while client.keep_alive(lease).await.unwrap().ttl_ms > 0 {} };
-    timeout(PATIENCE, ended).await.expect("its lease is revoked");
+    timeout(TIMEOUT, ended).await.expect("its lease is revoked");
 }
 
 #[tokio::test]
-async fn watches_that_nobody_reads_silence_neither_a_lock_nor_another_watch() {
+async fn unread_watches_block_neither_a_lock_nor_another_watch() {
     let port = Port::open(Limits::default()).await;
     let [holder, other] = [(); 2].map(|()| client(&[port.address.to_string()]));
     let lock = holder.lock("jobs", Duration::from_secs(600)).await.unwrap();
@@ -89,12 +89,12 @@ async fn watches_that_nobody_reads_silence_neither_a_lock_nor_another_watch() {
         other.set(v1::SetRequest { key, value, ..Default::default() }).await.unwrap();
     }
     other.delete(v1::DeleteRequest { key: lock.key().to_owned(), ..Default::default() }).await.unwrap();
-    timeout(PATIENCE, lock.lost()).await.expect("its holder hears of it");
-    assert_eq!(timeout(PATIENCE, read.next()).await.expect("so does the watch").unwrap().events.len(), 1);
+    timeout(TIMEOUT, lock.lost()).await.expect("its holder hears of it");
+    assert_eq!(timeout(TIMEOUT, read.next()).await.expect("so does the watch").unwrap().events.len(), 1);
 }
 
 #[tokio::test]
-async fn only_keys_that_are_named_after_their_lease_stand_in_line() {
+async fn only_keys_named_after_their_lease_are_lock_candidates() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
@@ -114,7 +114,7 @@ async fn only_keys_that_are_named_after_their_lease_stand_in_line() {
 }
 
 #[tokio::test]
-async fn who_is_refused_leaves_no_lease_behind() {
+async fn a_rejected_lock_request_leaks_no_lease() {
     let port = Port::open(Limits { max_key_bytes: 30, ..Limits::default() }).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_secs(60);
@@ -161,19 +161,19 @@ async fn a_lease_whose_id_may_be_used_again_is_granted_and_revoked_in_one_attemp
     };
     let grant = || v1::GrantRequest { ttl_ms: 60_000, id: 7, ..Default::default() };
     first.script.fail_with(RequestError::UnknownOutcome { reason: "it is on its way".to_owned() });
-    let of_first = client(&[first.address.to_string()]);
-    assert!(matches!(of_first.grant(grant()).await, Err(Error::UnknownOutcome(_))));
-    assert!(matches!(of_first.revoke(7).await, Err(Error::UnknownOutcome(_))));
+    let client_for_first = client(&[first.address.to_string()]);
+    assert!(matches!(client_for_first.grant(grant()).await, Err(Error::UnknownOutcome(_))));
+    assert!(matches!(client_for_first.revoke(7).await, Err(Error::UnknownOutcome(_))));
     assert_eq!(writes(&first), 2);
     first.script.hold();
-    let of_both = || client(&[first.address.to_string(), second.address.to_string()]);
-    of_both().grant(grant()).await.unwrap();
-    of_both().revoke(7).await.unwrap();
+    let client_for_both = || client(&[first.address.to_string(), second.address.to_string()]);
+    client_for_both().grant(grant()).await.unwrap();
+    client_for_both().revoke(7).await.unwrap();
     assert_eq!((writes(&first), writes(&second)), (2, 2));
 }
 
 #[tokio::test]
-async fn a_lease_that_nobody_can_keep_alive_is_lost_in_time() {
+async fn a_lease_that_cannot_be_renewed_is_reported_lost_in_time() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let begun = Instant::now();
@@ -190,7 +190,7 @@ async fn a_lease_that_nobody_can_keep_alive_is_lost_in_time() {
 }
 
 #[tokio::test]
-async fn pitfall_57_a_lease_is_relied_on_from_when_the_client_asked_and_not_from_when_it_heard() {
+async fn pitfall_57_lease_validity_counts_from_the_request_not_the_response() {
     // A lease that ends before its renewal proves nothing: a slow machine needs a longer one.
     for ttl in [1, 4, 16, 64].map(Duration::from_secs) {
         if let Some((received, until)) = renew_with_a_late_response(ttl).await {
@@ -224,7 +224,7 @@ async fn renew_with_a_late_response(ttl: Duration) -> Option<(Instant, Instant)>
 }
 
 #[tokio::test]
-async fn pitfall_57_nobody_gets_a_lock_whose_lease_is_lost() {
+async fn pitfall_57_a_lock_is_not_acquired_with_a_lost_lease() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let _first = client.campaign("jobs", "n1".into(), Duration::from_secs(60)).await.unwrap();
@@ -235,17 +235,17 @@ async fn pitfall_57_nobody_gets_a_lock_whose_lease_is_lost() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_lock_or_holds_it_needs_no_watch_that_speaks() {
+async fn lock_waiters_and_holders_tolerate_a_stalled_watch() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let ttl = Duration::from_millis(500);
     let first = client.lock("jobs", ttl).await.unwrap();
     let second = client.queue("jobs", "n2".into(), ttl).await.unwrap();
     port.script.mute_watches();
-    let (turn, unlocked) = tokio::join!(timeout(PATIENCE, second.turn()), first.unlock());
+    let (turn, unlocked) = tokio::join!(timeout(TIMEOUT, second.turn()), first.unlock());
     unlocked.unwrap();
     turn.expect("the lock is free").unwrap();
     let delete = v1::DeleteRequest { key: second.key().to_owned(), ..Default::default() };
     client.delete(delete).await.unwrap();
-    timeout(PATIENCE, second.lost()).await.expect("somebody has taken it away");
+    timeout(TIMEOUT, second.lost()).await.expect("somebody has taken it away");
 }

@@ -8,7 +8,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use lograft_client::{Cause, Client, Error, Options, Reason};
-use lograft_kv::{Command, Once};
+use lograft_kv::{Command, RequestId};
 use lograft_node::limits::Limits;
 use lograft_node::{ClientRequest, RequestError};
 use lograft_proto::v1;
@@ -76,16 +76,16 @@ async fn a_connection_that_cannot_be_made_is_tried_at_the_next_endpoint() {
 #[tokio::test]
 async fn without_any_connection_each_endpoint_is_named_with_its_reason() {
     let endpoints = [dead().await, dead().await];
-    let Err(Error::BadConnection(words)) = client(&endpoints).set(set()).await else { panic!() };
+    let Err(Error::BadConnection(message)) = client(&endpoints).set(set()).await else { panic!() };
     for endpoint in endpoints {
-        assert!(words.contains(&format!("{endpoint}: Connection refused")), "{words}");
+        assert!(message.contains(&format!("{endpoint}: Connection refused")), "{message}");
     }
 }
 
 /// How the requests were marked that a node got.
-fn marks(port: &Port) -> Vec<Once> {
+fn marks(port: &Port) -> Vec<RequestId> {
     let mark = |(request, _): (ClientRequest, u64)| match request {
-        ClientRequest::Write(Command::Once(once, _)) => Some(once),
+        ClientRequest::Write(Command::Idempotent(once, _)) => Some(once),
         _ => None,
     };
     port.script.seen().into_iter().filter_map(mark).collect()
@@ -106,7 +106,7 @@ async fn pitfall_52_a_write_whose_response_is_lost_is_sent_again_with_its_id() {
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     slow.script.hold();
     let endpoints = [&lost.address, &slow.address, &port.address].map(ToString::to_string);
-    let client = patient(&[&[broken], &endpoints[..]].concat(), Duration::from_secs(30));
+    let client = client_with_dial_timeout(&[&[broken], &endpoints[..]].concat(), Duration::from_secs(30));
     client.set(set()).await.unwrap();
     let id = ids(&lost);
     assert!(id.len() == 1 && id[0].len() == 32, "{id:?}");
@@ -114,7 +114,7 @@ async fn pitfall_52_a_write_whose_response_is_lost_is_sent_again_with_its_id() {
 }
 
 #[tokio::test]
-async fn a_write_says_how_old_it_is_only_when_it_comes_again() {
+async fn a_write_carries_its_issued_revision_only_on_retry() {
     let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
     client.set(set()).await.unwrap();
@@ -126,7 +126,7 @@ async fn a_write_says_how_old_it_is_only_when_it_comes_again() {
 }
 
 #[tokio::test]
-async fn pitfall_51_a_write_that_is_refused_when_it_comes_again_may_have_been_applied_before() {
+async fn pitfall_51_a_write_rejected_on_retry_may_have_been_applied_before() {
     let (lost, full) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     full.script.fail_with(RequestError::DiskFull { node: "n2".to_owned() });
@@ -136,19 +136,19 @@ async fn pitfall_51_a_write_that_is_refused_when_it_comes_again_may_have_been_ap
 }
 
 #[tokio::test]
-async fn a_write_that_is_too_old_to_know_is_not_sent_in_vain() {
+async fn a_write_too_old_to_deduplicate_is_not_retried() {
     let (lost, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let client = client(&[&lost.address, &port.address].map(ToString::to_string));
     client.set(set()).await.unwrap();
     lost.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
-    port.script.forget_ids();
-    let Err(Error::UnknownOutcome(words)) = client.set(set()).await else { panic!() };
-    assert!(words.contains("too old to know"), "{words}");
+    port.script.expire_request_ids();
+    let Err(Error::UnknownOutcome(message)) = client.set(set()).await else { panic!() };
+    assert!(message.contains("too old to know"), "{message}");
     assert_eq!(marks(&port).len(), 1);
 }
 
 #[tokio::test]
-async fn a_read_goes_on_to_an_endpoint_that_serves() {
+async fn a_read_fails_over_to_a_working_endpoint() {
     let port = Port::open(Limits::default()).await;
     let leaderless = Port::open(Limits::default()).await;
     leaderless.script.fail_with(RequestError::ReadTimedOut { waited_ms: 5 });
@@ -159,7 +159,7 @@ async fn a_read_goes_on_to_an_endpoint_that_serves() {
 }
 
 /// A client whose calls have time on any machine, but not enough to wait for an endpoint that hangs.
-fn patient(endpoints: &[String], dial_timeout: Duration) -> Client {
+fn client_with_dial_timeout(endpoints: &[String], dial_timeout: Duration) -> Client {
     let command_timeout = Duration::from_secs(30);
     let endpoints = endpoints.to_vec();
     Client::new(&Options { endpoints, dial_timeout, command_timeout, ..Options::default() }).unwrap()
@@ -172,7 +172,7 @@ async fn a_read_does_not_wait_for_an_endpoint_that_hangs() {
     held.script.hold();
     let port = Port::open(Limits::default()).await;
     let endpoints = [mute.address.clone(), held.address.to_string(), port.address.to_string()];
-    let client = patient(&endpoints, Duration::from_secs(30));
+    let client = client_with_dial_timeout(&endpoints, Duration::from_secs(30));
     assert_eq!(client.get(get()).await.unwrap().kv, None);
     assert_eq!((held.script.seen().len(), port.script.seen().len()), (1, 1));
     client.get(get()).await.unwrap();
@@ -184,11 +184,12 @@ async fn a_read_does_not_wait_for_an_endpoint_that_hangs() {
 }
 
 #[tokio::test]
-async fn a_write_goes_past_an_endpoint_that_hangs_and_nothing_of_it_leaves_there() {
+async fn a_write_skips_a_hanging_endpoint_without_sending_to_it() {
     for dial_timeout in [Duration::from_millis(100), Duration::from_secs(30)] {
         let mute = MutePort::open().await;
         let port = Port::open(Limits::default()).await;
-        let client = patient(&[mute.address.clone(), port.address.to_string()], dial_timeout);
+        let client =
+            client_with_dial_timeout(&[mute.address.clone(), port.address.to_string()], dial_timeout);
         client.set(set()).await.unwrap();
         assert_eq!(port.script.seen().len(), 1);
         drop(client);
@@ -197,21 +198,23 @@ async fn a_write_goes_past_an_endpoint_that_hangs_and_nothing_of_it_leaves_there
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_answers_in_time_has_an_unknown_outcome() {
+async fn a_write_that_times_out_has_an_unknown_outcome() {
     let held = Port::open(Limits::default()).await;
     held.script.hold();
     let command_timeout = Duration::from_secs(1);
     let options =
         Options { endpoints: vec![held.address.to_string()], command_timeout, ..Options::default() };
-    let Err(Error::UnknownOutcome(words)) = Client::new(&options).unwrap().set(set()).await else { panic!() };
+    let Err(Error::UnknownOutcome(message)) = Client::new(&options).unwrap().set(set()).await else {
+        panic!()
+    };
     let expected = format!("outcome unknown: {}: no response within 1s: ", held.address);
-    assert!(words.starts_with(&expected), "{words}");
+    assert!(message.starts_with(&expected), "{message}");
 }
 
 #[tokio::test]
 async fn an_error_names_each_endpoint_and_what_happened_there() {
     let (dead, mute) = (dead().await, MutePort::open().await);
-    let client = patient(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
+    let client = client_with_dial_timeout(&[dead.clone(), mute.address.clone()], Duration::from_millis(100));
     let expected = format!(
         "{dead}: Connection refused (os error 111); {}: connected, but nothing was answered within 100ms",
         mute.address
@@ -222,13 +225,14 @@ async fn an_error_names_each_endpoint_and_what_happened_there() {
     let leaderless = Port::open(Limits::default()).await;
     let why = RequestError::ReadTimedOut { waited_ms: 5 };
     leaderless.script.fail_with(why.clone());
-    let client = patient(&[leaderless.address.to_string(), dead.clone()], Duration::from_secs(30));
+    let client =
+        client_with_dial_timeout(&[leaderless.address.to_string(), dead.clone()], Duration::from_secs(30));
     let expected = format!("{}: {why}; {dead}: Connection refused (os error 111)", leaderless.address);
     assert_eq!(client.get(get()).await, Err(Error::Failed(cause(Reason::NoLeader, expected))));
 }
 
 #[tokio::test]
-async fn what_a_node_refuses_for_now_goes_to_the_next_endpoint() {
+async fn a_transient_rejection_fails_over_to_the_next_endpoint() {
     let (stopping, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     let endpoints = [stopping.address.to_string(), port.address.to_string()];
     for error in [RequestError::ShuttingDown, RequestError::Replaced] {
@@ -249,8 +253,8 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
     home.begin_shutdown();
     home.ended().await;
     for result in [client.set(set()).await.map(drop), client.get(get()).await.map(drop)] {
-        let Err(Error::Failed(words)) = result else { panic!("{result:?}") };
-        assert!(words.contains("is of cluster 8") && words.contains("for cluster 193"), "{words}");
+        let Err(Error::Failed(message)) = result else { panic!("{result:?}") };
+        assert!(message.contains("is of cluster 8") && message.contains("for cluster 193"), "{message}");
     }
     assert_eq!(other.script.seen(), []);
 }
@@ -259,7 +263,8 @@ async fn an_endpoint_of_another_cluster_reads_and_writes_nothing() {
 async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_cluster() {
     let (mut wiped, home) = (Port::open_in(CLUSTER).await, Port::open_in(CLUSTER).await);
     let address = wiped.address;
-    let client = patient(&[address.to_string(), home.address.to_string()], Duration::from_secs(30));
+    let client =
+        client_with_dial_timeout(&[address.to_string(), home.address.to_string()], Duration::from_secs(30));
     client.set(set()).await.unwrap();
     wiped.begin_shutdown();
     wiped.ended().await;
@@ -272,7 +277,7 @@ async fn the_endpoint_that_responded_last_gets_nothing_once_it_is_of_another_clu
 async fn a_client_takes_another_cluster_once_all_of_its_endpoints_are_of_it() {
     let mut lost = Port::open_in(CLUSTER).await;
     let address = lost.address;
-    let client = patient(&[address.to_string()], Duration::from_secs(30));
+    let client = client_with_dial_timeout(&[address.to_string()], Duration::from_secs(30));
     client.set(set()).await.unwrap();
     lost.begin_shutdown();
     lost.ended().await;
@@ -282,12 +287,12 @@ async fn a_client_takes_another_cluster_once_all_of_its_endpoints_are_of_it() {
 }
 
 #[tokio::test]
-async fn what_a_watch_hears_says_nothing_about_other_endpoints() {
+async fn watch_responses_imply_nothing_about_other_endpoints() {
     let (home, other) = (Port::open_in(CLUSTER).await, Port::open_in(ClusterId::new(8)).await);
     let endpoints = [&home.address, &other.address].map(ToString::to_string).to_vec();
     let options = Options { endpoints, command_timeout: Duration::from_millis(200), ..Options::default() };
     let client = Client::new(&options).unwrap();
-    let neighbour = patient(&[home.address.to_string()], Duration::from_secs(30));
+    let neighbour = client_with_dial_timeout(&[home.address.to_string()], Duration::from_secs(30));
     let mut watch = client.watch(v1::WatchRequest::default());
     watch.next().await.unwrap();
     for _ in 0..4 {
@@ -302,11 +307,11 @@ async fn what_a_watch_hears_says_nothing_about_other_endpoints() {
 }
 
 #[tokio::test]
-async fn a_node_that_refuses_for_now_is_asked_again() {
+async fn a_transient_rejection_is_retried() {
     let port = Port::open(Limits::default()).await;
     port.script.fail_with(RequestError::ShuttingDown);
     let script = port.script.clone();
-    let client = patient(&[port.address.to_string()], Duration::from_secs(30));
+    let client = client_with_dial_timeout(&[port.address.to_string()], Duration::from_secs(30));
     let back = tokio::spawn(async move {
         while script.seen().len() < 3 {
             tokio::task::yield_now().await;
@@ -319,7 +324,7 @@ async fn a_node_that_refuses_for_now_is_asked_again() {
 }
 
 #[tokio::test]
-async fn a_node_that_refused_for_now_and_is_gone_is_waited_for() {
+async fn retries_continue_if_a_node_goes_down_after_a_transient_rejection() {
     let mut port = Port::open(Limits::default()).await;
     port.script.fail_with(RequestError::ShuttingDown);
     let command_timeout = Duration::from_millis(500);
@@ -338,7 +343,7 @@ async fn a_node_that_refused_for_now_and_is_gone_is_waited_for() {
 }
 
 #[tokio::test]
-async fn what_can_be_tried_in_vain_only_is_not_tried_again() {
+async fn permanent_errors_are_not_retried() {
     let (full, port) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     full.script.fail_with(RequestError::DiskFull { node: "n1".to_owned() });
     let client = client(&[full.address.to_string(), port.address.to_string()]);
@@ -424,7 +429,7 @@ async fn a_write_without_an_answer_in_time_is_unknown_and_a_read_just_failed() {
 }
 
 #[tokio::test]
-async fn errors_tell_what_a_caller_can_act_on() {
+async fn errors_are_classified_for_the_caller() {
     let port = Port::open(Limits::default()).await;
     // A request that is refused for now is sent again until the timeout.
     let command_timeout = Duration::from_millis(100);
@@ -445,9 +450,9 @@ async fn errors_tell_what_a_caller_can_act_on() {
         RequestError::ShuttingDown,
     ] {
         port.script.fail_with(error.clone());
-        let Err(Error::Failed(said)) = client.set(set()).await else { panic!("{error}") };
+        let Err(Error::Failed(message)) = client.set(set()).await else { panic!("{error}") };
         // The node tells how long it waited for one attempt, and the client how long all of them took.
-        assert!(said.starts_with(&error.to_string()), "{said}");
+        assert!(message.starts_with(&error.to_string()), "{message}");
     }
     let unknown = RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() };
     port.script.fail_with(unknown.clone());
@@ -472,8 +477,11 @@ async fn every_endpoint_is_asked_for_its_status() {
         ..Options::default()
     };
     let statuses = Client::new(&held).unwrap().statuses().await;
-    let Err(Error::BadConnection(words)) = &statuses[0].1 else { panic!("{statuses:?}") };
-    assert!(words.starts_with(&format!("{}: connected, but nothing was answered", mute.address)), "{words}");
+    let Err(Error::BadConnection(message)) = &statuses[0].1 else { panic!("{statuses:?}") };
+    assert!(
+        message.starts_with(&format!("{}: connected, but nothing was answered", mute.address)),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -497,8 +505,8 @@ fn endpoints_that_are_no_addresses_are_invalid() {
     for (endpoint, why) in [("https://h:1", "--cacert"), ("h", "no port"), ("h:0", "port 0"), ("", "no port")]
     {
         let options = Options { endpoints: vec![endpoint.to_owned()], ..Options::default() };
-        let Err(Error::Invalid(said)) = Client::new(&options) else { panic!("{endpoint:?}") };
-        assert!(said.starts_with("endpoint ") && said.contains(why), "{said}");
+        let Err(Error::Invalid(message)) = Client::new(&options) else { panic!("{endpoint:?}") };
+        assert!(message.starts_with("endpoint ") && message.contains(why), "{message}");
     }
     let none = Options { endpoints: Vec::new(), ..Options::default() };
     assert_eq!(Client::new(&none).unwrap_err(), Error::Invalid("no endpoint was given".into()));
@@ -509,7 +517,7 @@ fn endpoints_that_are_no_addresses_are_invalid() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_at_another_endpoint_where_it_was() {
+async fn a_watch_resumes_from_its_position_at_another_endpoint() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     // Both have the same changes, as the nodes of a cluster do.
     let write = async || {
@@ -529,15 +537,15 @@ async fn a_watch_goes_on_at_another_endpoint_where_it_was() {
     first.script.close_feed();
     write().await;
     write().await;
-    let mut told = Vec::new();
-    while told.len() < 2 {
-        told.extend(revisions(watch.next().await.unwrap()));
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        received.extend(revisions(watch.next().await.unwrap()));
     }
-    assert_eq!(told, [4, 5]);
+    assert_eq!(received, [4, 5]);
 }
 
 #[tokio::test]
-async fn pitfall_120_a_watch_that_was_told_a_part_of_what_is_there_starts_over_elsewhere() {
+async fn pitfall_120_a_watch_with_a_partial_initial_snapshot_restarts_elsewhere() {
     /// Each fills a response, and all are more than is sent ahead.
     const KEYS: usize = 60;
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
@@ -568,7 +576,7 @@ async fn pitfall_120_a_watch_that_was_told_a_part_of_what_is_there_starts_over_e
 }
 
 #[tokio::test]
-async fn a_watch_leaves_a_node_that_says_nothing() {
+async fn a_watch_fails_over_from_a_silent_node() {
     let (first, second) = (Port::open(Limits::default()).await, Port::open(Limits::default()).await);
     client(&[second.address.to_string()]).set(set()).await.unwrap();
     let watching = client(&[first.address.to_string(), second.address.to_string()]);
@@ -579,7 +587,7 @@ async fn a_watch_leaves_a_node_that_says_nothing() {
 }
 
 #[tokio::test]
-async fn a_watch_says_what_is_wrong_with_it_or_that_nobody_serves_it() {
+async fn a_watch_reports_an_invalid_request_or_unreachable_endpoints() {
     let port = Port::open(Limits::default()).await;
     let client = client(&[port.address.to_string()]);
     let wrong = v1::WatchRequest { initial: true, from_revision: 1, ..Default::default() };
@@ -591,5 +599,5 @@ async fn a_watch_says_what_is_wrong_with_it_or_that_nobody_serves_it() {
     };
     let lost = Client::new(&options).unwrap();
     let error = lost.watch(v1::WatchRequest::default()).next().await.unwrap_err();
-    assert!(matches!(&error, Error::BadConnection(_)) && error.may_pass(), "{error}");
+    assert!(matches!(&error, Error::BadConnection(_)) && error.is_transient(), "{error}");
 }

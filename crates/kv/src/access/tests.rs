@@ -1,7 +1,7 @@
 use lograft_types::{LeaseId, Revision};
 
 use super::*;
-use crate::command::{Command, Signer};
+use crate::command::{Command, UserRef};
 use crate::store::Store;
 use crate::txn::{CompareTarget, Op, Txn};
 use crate::{Attachment, Compare, Effect, Operand, Ordering, Outcome, Selection};
@@ -10,11 +10,11 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn right(prefix: &str, read: bool, write: bool) -> KeyRight {
-    KeyRight { prefix: bytes(prefix), read, write }
+fn permission(prefix: &str, read: bool, write: bool) -> KeyPermission {
+    KeyPermission { prefix: bytes(prefix), read, write }
 }
 
-fn role(keys: Vec<KeyRight>) -> Role {
+fn role(keys: Vec<KeyPermission>) -> Role {
     Role { keys, ..Role::default() }
 }
 
@@ -26,13 +26,13 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let mut bench = Self { store: Store::new() };
-        let operator = Role { operator: true, ..role(vec![right("", true, true)]) };
+        let operator = Role { operator: true, ..role(vec![permission("", true, true)]) };
         bench.change(AccessChange::SetRole { name: "all".to_owned(), role: operator });
         bench.user("root", "all");
         for (name, keys) in [
-            ("app", vec![right("a/", true, true)]),
-            ("reader", vec![right("a/", true, false)]),
-            ("writer", vec![right("a/", false, true)]),
+            ("app", vec![permission("a/", true, true)]),
+            ("reader", vec![permission("a/", true, false)]),
+            ("writer", vec![permission("a/", false, true)]),
         ] {
             bench.change(AccessChange::SetRole { name: name.to_owned(), role: role(keys) });
             bench.user(name, name);
@@ -50,13 +50,13 @@ impl Bench {
         effect
     }
 
-    fn by(&mut self, user: &str, command: Command) -> Effect {
-        self.run(&Command::By(Signer::User(user.to_owned()), Box::new(command)))
+    fn run_as(&mut self, user: &str, command: Command) -> Effect {
+        self.run(&Command::Authenticated(UserRef::User(user.to_owned()), Box::new(command)))
     }
 
     /// Root changes the rights.
     fn change(&mut self, change: AccessChange) {
-        assert_eq!(self.by("root", Command::Access(change)), Effect::Noted);
+        assert_eq!(self.run_as("root", Command::Access(change)), Effect::Noted);
     }
 }
 
@@ -73,40 +73,40 @@ fn forbidden() -> Effect {
 }
 
 #[test]
-fn until_rights_are_checked_everybody_may_do_everything() {
+fn everything_is_allowed_until_auth_is_enabled() {
     let mut bench = Bench::new();
     assert!(matches!(bench.run(&set("z")), Effect::Set { .. }));
-    assert!(matches!(bench.by("nobody", set("z")), Effect::Set { .. }));
-    assert_eq!(bench.store.guard(), None);
+    assert!(matches!(bench.run_as("nobody", set("z")), Effect::Set { .. }));
+    assert_eq!(bench.store.enabled_access(), None);
     bench.change(AccessChange::Enable);
-    assert_eq!(bench.run(&set("z")), Effect::Refused(Refusal::Nobody));
-    assert_eq!(bench.by("nobody", set("z")), Effect::Refused(Refusal::Nobody));
-    assert_eq!(bench.by("app", set("z")), forbidden());
-    assert!(matches!(bench.by("app", set("a/1")), Effect::Set { .. }));
-    assert_eq!(bench.by("app", Command::Access(AccessChange::Disable)), forbidden());
+    assert_eq!(bench.run(&set("z")), Effect::Refused(Refusal::Unauthenticated));
+    assert_eq!(bench.run_as("nobody", set("z")), Effect::Refused(Refusal::Unauthenticated));
+    assert_eq!(bench.run_as("app", set("z")), forbidden());
+    assert!(matches!(bench.run_as("app", set("a/1")), Effect::Set { .. }));
+    assert_eq!(bench.run_as("app", Command::Access(AccessChange::Disable)), forbidden());
     bench.change(AccessChange::Disable);
     assert!(matches!(bench.run(&set("z")), Effect::Set { .. }));
 }
 
 #[test]
-fn a_write_is_refused_if_the_token_that_signed_it_is_gone_by_then() {
+fn a_write_is_refused_if_its_token_was_removed_before_it_applies() {
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
     let (user, token) = ("app".to_owned(), "0123456789ab".to_owned());
     let sha256 = format!("{token}cdef");
-    let write = Command::By(Signer::Token { user: user.clone(), token }, Box::new(set("a/1")));
+    let write = Command::Authenticated(UserRef::Token { user: user.clone(), token }, Box::new(set("a/1")));
     assert_eq!(Command::decode(&write.encode()), Ok(write.clone()));
-    assert_eq!(bench.run(&write), Effect::Refused(Refusal::Nobody));
+    assert_eq!(bench.run(&write), Effect::Refused(Refusal::Unauthenticated));
     let add =
         AccessChange::AddToken { user: user.clone(), sha256: sha256.clone(), created_s: 1, expires_s: 0 };
     bench.change(add);
     assert!(matches!(bench.run(&write), Effect::Set { .. }));
     bench.change(AccessChange::RemoveToken { user, sha256 });
-    assert_eq!(bench.run(&write), Effect::Refused(Refusal::Nobody));
+    assert_eq!(bench.run(&write), Effect::Refused(Refusal::Unauthenticated));
 }
 
 #[test]
-fn nobody_ends_a_lease_of_nobody_by_attaching_a_key_of_their_own() {
+fn attaching_a_key_cannot_block_keep_alives_of_an_unowned_lease() {
     let mut bench = Bench::new();
     let lease = LeaseId::new(7);
     bench.run(&Command::Grant { lease, ttl_ms: 1000, label: None });
@@ -118,40 +118,43 @@ fn nobody_ends_a_lease_of_nobody_by_attaching_a_key_of_their_own() {
     };
     bench.run(&attach("locks/1"));
     bench.change(AccessChange::Enable);
-    assert_eq!(bench.by("app", attach("a/1")), forbidden());
+    assert_eq!(bench.run_as("app", attach("a/1")), forbidden());
     assert!(!bench.store.may_keep_alive("app", lease));
     assert!(bench.store.may_keep_alive("root", lease));
 }
 
 #[test]
-fn a_right_that_was_taken_away_is_gone_for_the_next_entry_even_for_a_request_that_comes_again() {
+fn a_revoked_permission_applies_from_the_next_entry_even_to_retries() {
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
-    let once = crate::Once { id: "1".to_owned(), issued: None };
-    let again =
-        Command::By(Signer::User("app".to_owned()), Box::new(Command::Once(once, Box::new(set("a/1")))));
+    let request_id = crate::RequestId { id: "1".to_owned(), issued: None };
+    let again = Command::Authenticated(
+        UserRef::User("app".to_owned()),
+        Box::new(Command::Idempotent(request_id, Box::new(set("a/1")))),
+    );
     assert!(matches!(bench.run(&again), Effect::Set { .. }));
     assert!(matches!(bench.run(&again), Effect::Set { .. }));
     bench.change(AccessChange::RemoveRole { name: "app".to_owned() });
     assert_eq!(bench.run(&again), forbidden());
     bench.change(AccessChange::RemoveUser { name: "app".to_owned() });
-    assert_eq!(bench.run(&again), Effect::Refused(Refusal::Nobody));
+    assert_eq!(bench.run(&again), Effect::Refused(Refusal::Unauthenticated));
 }
 
 #[test]
-fn a_role_that_is_removed_and_made_again_is_nobodys() {
+fn a_removed_and_recreated_role_has_no_users() {
     let mut bench = Bench::new();
     bench.change(AccessChange::Enable);
     bench.change(AccessChange::RemoveRole { name: "app".to_owned() });
-    let again = role(vec![right("a/", true, true)]);
+    let again = role(vec![permission("a/", true, true)]);
     bench.change(AccessChange::SetRole { name: "app".to_owned(), role: again });
-    assert_eq!(bench.by("app", set("a/1")), forbidden());
+    assert_eq!(bench.run_as("app", set("a/1")), forbidden());
 }
 
 #[test]
-fn every_part_of_a_transaction_needs_its_right_whether_it_runs_or_not() {
+fn every_part_of_a_transaction_needs_permission_whether_it_runs_or_not() {
     let (key, value) = (bytes("a/1"), Some(bytes("v")));
-    let of = |prev_kv| Op::Set { key: key.clone(), value: value.clone(), lease: Attachment::None, prev_kv };
+    let set_op =
+        |prev_kv| Op::Set { key: key.clone(), value: value.clone(), lease: Attachment::None, prev_kv };
     let range = |start: &str| KeyRange::prefix(&bytes(start));
     let list = |start: &str| Op::List(Selection { range: range(start), ..Selection::default() });
     let compare = |keys| Compare { keys, result: Ordering::Equal, operand: Operand::Version(0) };
@@ -161,8 +164,8 @@ fn every_part_of_a_transaction_needs_its_right_whether_it_runs_or_not() {
     bench.change(AccessChange::Enable);
     // Who may do it: app, reader, writer.
     for (command, may) in [
-        (txn(of(false)), [true, false, true]),
-        (txn(of(true)), [true, false, false]),
+        (txn(set_op(false)), [true, false, true]),
+        (txn(set_op(true)), [true, false, false]),
         (txn(Op::Delete { key: key.clone(), prev_kv: false }), [true, false, true]),
         (txn(Op::Delete { key: key.clone(), prev_kv: true }), [true, false, false]),
         (txn(Op::DeleteRange { range: range("a/"), prev_kv: false }), [true, false, true]),
@@ -175,17 +178,17 @@ fn every_part_of_a_transaction_needs_its_right_whether_it_runs_or_not() {
         (compared(CompareTarget::Prefix(bytes("a/"))), [true, true, false]),
         (compared(CompareTarget::Prefix(bytes("b"))), [false; 3]),
         (inner(Op::Get { key: bytes("b") }), [false; 3]),
-        (inner(of(false)), [true, false, true]),
+        (inner(set_op(false)), [true, false, true]),
     ] {
         for (user, may) in ["app", "reader", "writer"].into_iter().zip(may) {
-            let effect = bench.by(user, command.clone());
+            let effect = bench.run_as(user, command.clone());
             assert_eq!(effect != forbidden(), may, "{user}: {command:?}");
         }
     }
 }
 
 #[test]
-fn whoever_may_write_a_key_may_know_everything_about_it_but_its_value() {
+fn write_permission_allows_reading_metadata_but_not_the_value() {
     let (own, foreign) = (bytes("a/1"), bytes("b"));
     let names =
         |key: &Bytes| Selection { range: KeyRange::only(key), keys_only: true, ..Selection::default() };
@@ -208,12 +211,12 @@ fn whoever_may_write_a_key_may_know_everything_about_it_but_its_value() {
         (txn(Op::List(Selection { keys_only: false, ..names(&own) })), false),
         (txn(Op::Get { key: own }), false),
     ] {
-        assert_eq!(bench.by("writer", command.clone()) != forbidden(), may, "{command:?}");
+        assert_eq!(bench.run_as("writer", command.clone()) != forbidden(), may, "{command:?}");
     }
 }
 
 #[test]
-fn only_those_who_could_use_a_lease_may_grant_one() {
+fn only_users_who_could_use_a_lease_may_grant_one() {
     let mut bench = Bench::new();
     let roles = [
         ("eyes", Role { observer: true, ..Role::default() }),
@@ -236,7 +239,7 @@ fn only_those_who_could_use_a_lease_may_grant_one() {
     ] {
         let lease = ids.next().unwrap();
         let granted =
-            bench.by(user, Command::Grant { lease, ttl_ms: 1, label: None }) == Effect::Granted { lease };
+            bench.run_as(user, Command::Grant { lease, ttl_ms: 1, label: None }) == Effect::Granted { lease };
         assert_eq!(granted, may, "{user}");
     }
 }
@@ -267,25 +270,25 @@ fn a_token_is_stored_with_its_dates_if_it_has_any() {
 }
 
 #[test]
-fn a_lease_goes_with_the_rights_over_its_keys_and_the_leader_ends_any() {
+fn revoking_a_lease_needs_write_permission_on_its_keys_except_for_the_leader() {
     let mut bench = Bench::new();
     let (lease, other) = (LeaseId::new(1), LeaseId::new(2));
     for (lease, key) in [(lease, "a/1"), (other, "b")] {
         assert_eq!(
-            bench.by("root", Command::Grant { lease, ttl_ms: 1, label: None }),
+            bench.run_as("root", Command::Grant { lease, ttl_ms: 1, label: None }),
             Effect::Granted { lease }
         );
         let attached =
             Op::Set { key: bytes(key), value: Some(bytes("")), lease: Attachment::To(lease), prev_kv: false };
-        assert!(matches!(bench.by("root", txn(attached)), Effect::Txn(_)));
+        assert!(matches!(bench.run_as("root", txn(attached)), Effect::Txn(_)));
     }
     bench.change(AccessChange::Enable);
     let revoke = |lease| Command::Revoke { lease, granted: None };
-    assert_eq!(bench.by("app", revoke(other)), forbidden());
-    assert_eq!(bench.by("reader", revoke(lease)), forbidden());
-    assert_eq!(bench.by("app", revoke(lease)), Effect::Revoked { lease, deleted: 1 });
+    assert_eq!(bench.run_as("app", revoke(other)), forbidden());
+    assert_eq!(bench.run_as("reader", revoke(lease)), forbidden());
+    assert_eq!(bench.run_as("app", revoke(lease)), Effect::Revoked { lease, deleted: 1 });
     let granted = bench.store.lease(other).unwrap().granted;
-    assert_eq!(bench.run(&revoke(other)), Effect::Refused(Refusal::Nobody));
+    assert_eq!(bench.run(&revoke(other)), Effect::Refused(Refusal::Unauthenticated));
     let ended = Command::Revoke { lease: other, granted: Some(granted) };
     assert_eq!(bench.run(&ended), Effect::Revoked { lease: other, deleted: 1 });
 }
@@ -293,8 +296,11 @@ fn a_lease_goes_with_the_rights_over_its_keys_and_the_leader_ends_any() {
 /// Grants a lease to app, and attaches a key to it. Writer may write the same keys.
 fn with_a_lease(bench: &mut Bench, lease: LeaseId) {
     bench.change(AccessChange::Enable);
-    assert_eq!(bench.by("app", Command::Grant { lease, ttl_ms: 1, label: None }), Effect::Granted { lease });
-    assert!(matches!(bench.by("app", attach("a/1", lease)), Effect::Txn(_)));
+    assert_eq!(
+        bench.run_as("app", Command::Grant { lease, ttl_ms: 1, label: None }),
+        Effect::Granted { lease }
+    );
+    assert!(matches!(bench.run_as("app", attach("a/1", lease)), Effect::Txn(_)));
 }
 
 fn attach(key: &str, lease: LeaseId) -> Command {
@@ -303,7 +309,7 @@ fn attach(key: &str, lease: LeaseId) -> Command {
 }
 
 #[test]
-fn pitfall_127_a_lease_of_somebody_else_is_as_if_it_did_not_exist() {
+fn pitfall_127_another_users_lease_is_invisible() {
     let mut bench = Bench::new();
     let (lease, missing) = (LeaseId::new(1), LeaseId::new(2));
     with_a_lease(&mut bench, lease);
@@ -325,8 +331,8 @@ fn pitfall_127_a_lease_of_somebody_else_is_as_if_it_did_not_exist() {
     ];
     let text = |effect: &Effect| format!("{effect:?}");
     for (what, command) in commands {
-        let found = text(&bench.by("writer", command(lease)));
-        let expected = text(&bench.by("writer", command(missing)));
+        let found = text(&bench.run_as("writer", command(lease)));
+        let expected = text(&bench.run_as("writer", command(missing)));
         assert_eq!(found, expected.replace(&text_of(missing), &text_of(lease)), "{what}");
     }
     let read = |user, lease| {
@@ -336,7 +342,7 @@ fn pitfall_127_a_lease_of_somebody_else_is_as_if_it_did_not_exist() {
     assert_eq!([read("writer", lease), read("app", lease), read("root", lease)], [false, true, true]);
     assert_eq!(bench.store.attached_keys(lease).collect::<Vec<_>>(), [b"a/1"]);
     // An operator may do all that, and so may anybody once rights are not checked.
-    assert!(matches!(bench.by("root", attach("a/2", lease)), Effect::Txn(_)));
+    assert!(matches!(bench.run_as("root", attach("a/2", lease)), Effect::Txn(_)));
     bench.change(AccessChange::Disable);
     let ended = Effect::Revoked { lease, deleted: 2 };
     assert_eq!(bench.run(&Command::Revoke { lease, granted: None }), ended);
@@ -350,14 +356,17 @@ fn text_of(lease: LeaseId) -> String {
 fn a_lease_granted_while_auth_is_disabled_has_no_owner() {
     let mut bench = Bench::new();
     let lease = LeaseId::new(1);
-    assert_eq!(bench.by("app", Command::Grant { lease, ttl_ms: 1, label: None }), Effect::Granted { lease });
+    assert_eq!(
+        bench.run_as("app", Command::Grant { lease, ttl_ms: 1, label: None }),
+        Effect::Granted { lease }
+    );
     bench.change(AccessChange::Enable);
     assert_eq!(bench.store.lease(lease).unwrap().owner, 0);
-    assert!(matches!(bench.by("writer", attach("a/2", lease)), Effect::Txn(_)));
+    assert!(matches!(bench.run_as("writer", attach("a/2", lease)), Effect::Txn(_)));
 }
 
 #[test]
-fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
+fn a_lease_keeps_its_owner_across_checkpoints_and_snapshots() {
     let mut bench = Bench::new();
     let lease = LeaseId::new(1);
     with_a_lease(&mut bench, lease);
@@ -369,7 +378,7 @@ fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
     let line = format!(",\"ttl_ms\":1,\"left_ms\":0,\"owner\":{}}}", owner_id("app"));
     assert!(String::from_utf8(lines).unwrap().contains(&line), "{line}");
     assert_eq!(
-        bench.by("app", Command::Revoke { lease, granted: None }),
+        bench.run_as("app", Command::Revoke { lease, granted: None }),
         Effect::Revoked { lease, deleted: 1 }
     );
 }
@@ -377,26 +386,26 @@ fn an_owner_stays_when_the_time_of_a_lease_is_noted_and_in_its_line() {
 #[test]
 fn pitfall_127_a_request_id_belongs_to_its_user() {
     let mut bench = Bench::new();
-    let once = |key: &str| {
-        let once = crate::Once { id: "1".to_owned(), issued: None };
-        Command::Once(once, Box::new(set(key)))
+    let with_request_id = |key: &str| {
+        let request_id = crate::RequestId { id: "1".to_owned(), issued: None };
+        Command::Idempotent(request_id, Box::new(set(key)))
     };
     let version = |bench: &Bench, key: &str| bench.store.get(key.as_bytes()).unwrap().version;
     let other = Effect::Refused(Refusal::OtherRequest);
-    bench.run(&once("a/1"));
+    bench.run(&with_request_id("a/1"));
     bench.change(AccessChange::Enable);
-    bench.by("root", once("a/1"));
+    bench.run_as("root", with_request_id("a/1"));
     assert_eq!(version(&bench, "a/1"), 1, "it came first when ids were nobody's");
-    assert!(matches!(bench.by("app", once("a/2")), Effect::Set { .. }));
-    assert_eq!(bench.by("app", once("a/3")), other, "the id is its own now");
+    assert!(matches!(bench.run_as("app", with_request_id("a/2")), Effect::Set { .. }));
+    assert_eq!(bench.run_as("app", with_request_id("a/3")), other, "the id is its own now");
     // It comes again after rights were turned off, and so without a user.
     bench.change(AccessChange::Disable);
-    bench.run(&once("a/2"));
+    bench.run(&with_request_id("a/2"));
     assert_eq!((version(&bench, "a/1"), version(&bench, "a/2")), (1, 1));
 }
 
 #[test]
-fn nobody_can_lock_themselves_out() {
+fn the_last_operator_cannot_be_removed() {
     let mut bench = Bench::new();
     let none = |name: &str| AccessChange::SetUser { name: name.to_owned(), roles: BTreeSet::new() };
     bench.change(none("root"));
@@ -409,16 +418,16 @@ fn nobody_can_lock_themselves_out() {
         none("root"),
         AccessChange::RemoveUser { name: "root".to_owned() },
         AccessChange::RemoveRole { name: all() },
-        AccessChange::SetRole { name: all(), role: role(vec![right("", true, true)]) },
+        AccessChange::SetRole { name: all(), role: role(vec![permission("", true, true)]) },
     ] {
-        assert_eq!(bench.by("root", Command::Access(change)), refused(Refusal::NoOperator));
+        assert_eq!(bench.run_as("root", Command::Access(change)), refused(Refusal::NoOperator));
     }
     bench.user("second", "all");
     bench.change(none("root"));
 }
 
 #[test]
-fn what_does_not_exist_is_named_and_a_token_has_one_owner() {
+fn refusals_name_the_missing_item_and_a_token_has_one_owner() {
     let mut bench = Bench::new();
     let name = || "nobody".to_owned();
     let token = |user: &str| AccessChange::AddToken {
@@ -427,7 +436,7 @@ fn what_does_not_exist_is_named_and_a_token_has_one_owner() {
         created_s: 0,
         expires_s: 0,
     };
-    let mut refused = |change| match bench.by("root", Command::Access(change)) {
+    let mut refused = |change| match bench.run_as("root", Command::Access(change)) {
         Effect::Refused(refusal) => refusal,
         other => panic!("{other:?}"),
     };
@@ -438,18 +447,19 @@ fn what_does_not_exist_is_named_and_a_token_has_one_owner() {
     assert_eq!(refused(token("nobody")), Refusal::NoUser(name()));
     bench.change(token("app"));
     assert_eq!(bench.store.access().token("ab"), Some(("app", Token::default())));
-    let taken = bench.by("root", Command::Access(token("reader")));
+    let taken = bench.run_as("root", Command::Access(token("reader")));
     assert_eq!(taken, Effect::Refused(Refusal::OtherToken));
     // The roles change, and the token stays.
     bench.user("app", "reader");
     let remove = AccessChange::RemoveToken { user: "app".to_owned(), sha256: "ab".to_owned() };
     bench.change(remove.clone());
-    assert_eq!(bench.by("root", Command::Access(remove)), Effect::Refused(Refusal::NoToken));
+    assert_eq!(bench.run_as("root", Command::Access(remove)), Effect::Refused(Refusal::NoToken));
 }
 
 #[test]
-fn several_rights_may_cover_a_range_together() {
-    let keys = vec![right("b", true, false), right("a", true, false), right("cc", true, false)];
+fn several_permissions_may_cover_a_range_together() {
+    let keys =
+        vec![permission("b", true, false), permission("a", true, false), permission("cc", true, false)];
     let roles = BTreeMap::from([("r".to_owned(), role(keys))]);
     let user = User { roles: BTreeSet::from(["r".to_owned()]), ..User::default() };
     let access = Access { enabled: true, roles, users: BTreeMap::from([("u".to_owned(), user)]) };
@@ -463,8 +473,8 @@ fn several_rights_may_cover_a_range_together() {
         ("cc", Some("cd"), true),
         ("b", Some("a"), true),
     ] {
-        assert_eq!(access.has("u", &Right::Read(range(start, end))), may, "{start}..{end:?}");
-        assert!(end < Some(start) || !access.has("u", &Right::Write(range(start, end))));
+        assert_eq!(access.has("u", &Privilege::Read(range(start, end))), may, "{start}..{end:?}");
+        assert!(end < Some(start) || !access.has("u", &Privilege::Write(range(start, end))));
     }
 }
 
@@ -475,7 +485,7 @@ fn too_many_users_are_refused() {
     let mut number = 0;
     let effect = loop {
         let change = AccessChange::SetUser { name: name(number), roles: BTreeSet::new() };
-        match bench.by("root", Command::Access(change)) {
+        match bench.run_as("root", Command::Access(change)) {
             Effect::Noted => number += 1,
             other => break other,
         }
@@ -488,40 +498,40 @@ fn too_many_users_are_refused() {
 fn users_add_nothing_beyond_the_quota_of_a_role() {
     let mut bench = Bench::new();
     let quota = Resources { keys: 2, bytes: 8, leases: 1, watches: 0 };
-    let app = Role { quota, ..role(vec![right("a/", true, true), right("a/x", false, true)]) };
+    let app = Role { quota, ..role(vec![permission("a/", true, true), permission("a/x", false, true)]) };
     let set_role = AccessChange::SetRole { name: "app".to_owned(), role: app };
     bench.change(set_role);
     bench.change(AccessChange::Enable);
-    let over = |what: &str, most| {
-        Effect::Refused(Refusal::OverQuota { role: "app".to_owned(), what: what.to_owned(), most })
+    let over = |resource: &str, limit| {
+        Effect::Refused(Refusal::OverQuota { role: "app".to_owned(), resource: resource.to_owned(), limit })
     };
     let set = |key, value| Command::Set { key: bytes(key), value: bytes(value), if_mod_revision: None };
-    assert!(bench.by("app", set("a/a", "1")).is_change());
-    assert!(bench.by("app", set("a/x", "1")).is_change());
+    assert!(bench.run_as("app", set("a/a", "1")).is_change());
+    assert!(bench.run_as("app", set("a/x", "1")).is_change());
     let before = bench.store.state_hash();
-    assert_eq!(bench.by("app", set("a/c", "")), over("keys", 2));
-    assert_eq!(bench.by("app", set("a/a", "22")), over("bytes", 8));
+    assert_eq!(bench.run_as("app", set("a/c", "")), over("keys", 2));
+    assert_eq!(bench.run_as("app", set("a/a", "22")), over("bytes", 8));
     assert_eq!(bench.store.state_hash(), before);
-    assert!(bench.by("root", set("a/c", "333")).is_change(), "the quota binds only who has the role");
+    assert!(bench.run_as("root", set("a/c", "333")).is_change(), "the quota binds only who has the role");
     assert_eq!(bench.store.resources_of("app"), Resources { keys: 3, bytes: 14, leases: 0, watches: 0 });
-    assert!(bench.by("app", set("a/a", "")).is_change(), "it gets less");
-    assert!(bench.by("app", Command::Delete { key: bytes("a/c"), if_mod_revision: None }).is_change());
-    assert!(bench.by("app", set("a/a", "1")).is_change(), "there is room again");
+    assert!(bench.run_as("app", set("a/a", "")).is_change(), "it gets less");
+    assert!(bench.run_as("app", Command::Delete { key: bytes("a/c"), if_mod_revision: None }).is_change());
+    assert!(bench.run_as("app", set("a/a", "1")).is_change(), "there is room again");
     let grant = |lease| Command::Grant { lease: LeaseId::new(lease), ttl_ms: 9, label: None };
-    assert_eq!(bench.by("app", grant(1)), Effect::Granted { lease: LeaseId::new(1) });
-    assert_eq!(bench.by("app", grant(2)), over("leases", 1));
-    assert_eq!(bench.by("root", grant(2)), Effect::Granted { lease: LeaseId::new(2) });
+    assert_eq!(bench.run_as("app", grant(1)), Effect::Granted { lease: LeaseId::new(1) });
+    assert_eq!(bench.run_as("app", grant(2)), over("leases", 1));
+    assert_eq!(bench.run_as("root", grant(2)), Effect::Granted { lease: LeaseId::new(2) });
     assert_eq!(bench.store.resources_of("app").leases, 1);
 }
 
 #[test]
-fn what_a_quota_makes_a_store_look_at_is_work() {
+fn quota_checks_count_as_work() {
     let mut bench = Bench::new();
-    let prefixes = (0..300).map(|number| right(&format!("{number}/"), true, true)).collect();
+    let prefixes = (0..300).map(|number| permission(&format!("{number}/"), true, true)).collect();
     let quota = Resources { keys: 1, ..Resources::default() };
     bench.change(AccessChange::SetRole { name: "app".to_owned(), role: Role { quota, ..role(prefixes) } });
     bench.change(AccessChange::Enable);
-    assert!(bench.by("app", set("7/a")).is_change() && bench.store.work() >= 300);
-    assert!(bench.by("app", set("7/a")).is_change() && bench.store.work() < 300, "nothing is added");
-    assert!(!bench.by("app", set("8/a")).is_change() && bench.store.work() >= 300);
+    assert!(bench.run_as("app", set("7/a")).is_change() && bench.store.work() >= 300);
+    assert!(bench.run_as("app", set("7/a")).is_change() && bench.store.work() < 300, "nothing is added");
+    assert!(!bench.run_as("app", set("8/a")).is_change() && bench.store.work() >= 300);
 }

@@ -22,12 +22,12 @@ fn malformed_reason(json: &str) -> String {
 }
 
 #[test]
-fn commands_stand_as_one_object_in_a_fixed_order() {
+fn a_command_encodes_as_one_object_with_a_fixed_field_order() {
     let cases: [(Command, &str); 12] = [
         (set(b"greeting", b"hello", None), r#"{"command":"SET","key":"greeting","value":"hello"}"#),
         (set(b"a", b"", Some(0)), r#"{"command":"SET","key":"a","value":"","if_mod_revision":0}"#),
         (delete(b"a/b", None), r#"{"command":"DELETE","key":"a/b"}"#),
-        (Command::Forget { through: Revision::new(7) }, r#"{"command":"FORGET","revision":7}"#),
+        (Command::CompactTombstones { through: Revision::new(7) }, r#"{"command":"FORGET","revision":7}"#),
         (Command::Bump { revision: Revision::new(70) }, r#"{"command":"BUMP","revision":70}"#),
         (
             delete(b"a", Some(u64::MAX)),
@@ -71,7 +71,7 @@ fn every_byte_of_text_survives() {
 }
 
 #[test]
-fn other_hands_may_write_other_orders_blanks_and_escapes() {
+fn decoding_accepts_any_field_order_whitespace_and_escapes() {
     let cases: [(&str, Command); 6] = [
         (" {\n\"value\" : \"v\", \"key\":\"k\",\t\"command\":\"SET\" }\n", set(b"k", b"v", None)),
         (
@@ -90,7 +90,7 @@ fn other_hands_may_write_other_orders_blanks_and_escapes() {
 }
 
 #[test]
-fn an_unknown_command_is_told_apart_whatever_its_fields() {
+fn an_unknown_command_is_reported_as_such_whatever_its_fields() {
     for json in [
         r#"{"command":"CAS","key":"k","value":"v"}"#,
         r#"{"command":"CAS","key":"k","lease":7}"#,
@@ -108,7 +108,7 @@ fn an_unknown_command_is_told_apart_whatever_its_fields() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn decode_errors_name_the_problem() {
     let cases: [(&str, CommandError); 9] = [
         (r#"{"command":"SET","value":"v"}"#, CommandError::Missing { command: SET, field: "key" }),
         (r#"{"command":"SET","key":"k"}"#, CommandError::Missing { command: SET, field: "value" }),
@@ -149,7 +149,7 @@ fn broken_base64_is_refused() {
 }
 
 #[test]
-fn odd_json_is_refused_in_words() {
+fn odd_json_is_refused_with_a_reason() {
     let nested = format!(r#"{{"command":{}"SET"{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
     let nested_elsewhere = format!(r#"{{"command":"SET","x":{}"#, "{\"a\":".repeat(100_000));
     for (json, part) in [
@@ -237,9 +237,9 @@ fn almost_plain_sets() -> impl Strategy<Value = Vec<u8>> {
 }
 
 #[test]
-fn the_usual_sets_take_the_short_way() {
+fn common_sets_take_the_fast_path() {
     let plain = set("é".as_bytes(), b"", None);
-    let marked = Command::Once(Once { id: "7".to_owned(), issued: None }, Box::new(plain.clone()));
+    let marked = Command::Idempotent(RequestId { id: "7".to_owned(), issued: None }, Box::new(plain.clone()));
     for command in [plain, marked] {
         assert_eq!(plain_key_of_set(&command.encode()), Some("é".as_bytes()));
         assert_eq!(decode_plain_set(&command.encode()), Some(command));
@@ -248,7 +248,7 @@ fn the_usual_sets_take_the_short_way() {
 
 proptest! {
     #[test]
-    fn the_short_way_decodes_nothing_differently(json in almost_plain_sets()) {
+    fn the_fast_path_agrees_with_the_full_decoder(json in almost_plain_sets()) {
         prop_assert_eq!(Command::decode(&json), Command::decode_any(&json));
     }
 
@@ -257,9 +257,9 @@ proptest! {
     fn round_trip(command in commands()) {
         let json = command.encode();
         prop_assert_eq!(Command::decode(&json), Ok(command.clone()));
-        let once = Once { id: "an \"id\"".to_owned(), issued: Some(Revision::new(7)) };
+        let request_id = RequestId { id: "an \"id\"".to_owned(), issued: Some(Revision::new(7)) };
         if command.single_key().is_some() || matches!(command, Command::Txn(_)) {
-            let marked = Command::Once(once, Box::new(command.clone()));
+            let marked = Command::Idempotent(request_id, Box::new(command.clone()));
             prop_assert_eq!(Command::decode(&marked.encode()), Ok(marked));
         }
         match &command {
@@ -285,7 +285,7 @@ proptest! {
 
     /// Whatever bytes come from a disk or a peer, decoding at worst returns an error.
     #[test]
-    fn anything_may_be_decoded(
+    fn decoding_arbitrary_input_does_not_panic(
         json in prop::collection::vec(any::<u8>(), 0..200),
         command in commands(),
         at in any::<prop::sample::Index>(),

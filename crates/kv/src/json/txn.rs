@@ -16,8 +16,11 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, Revision};
 use serde::Deserialize;
 
-use super::{Command, CommandError, DELETE, Field, SET, Text, by, bytes_of, malformed, once, unknown};
-use crate::command::Signer;
+use super::{
+    Command, CommandError, DELETE, Field, SET, Text, decode_bytes, malformed, unknown, with_request_id,
+    with_user,
+};
+use crate::command::UserRef;
 use crate::lease::Attachment;
 use crate::selection::{KeyRange, Revisions, Selection, Sort};
 use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
@@ -65,8 +68,8 @@ fn append_txn(txn: &Txn, json: &mut Vec<u8>) {
 
 fn append_list<T>(items: &[T], append: fn(&T, &mut Vec<u8>), json: &mut Vec<u8>) {
     json.push(b'[');
-    for (place, item) in items.iter().enumerate() {
-        if place > 0 {
+    for (index, item) in items.iter().enumerate() {
+        if index > 0 {
             json.push(b',');
         }
         append(item, json);
@@ -221,7 +224,7 @@ struct RawOp<'a> {
     compare: Option<Vec<RawCompare<'a>>>,
     success: Option<Vec<RawOp<'a>>>,
     failure: Option<Vec<RawOp<'a>>>,
-    user: Option<Signer>,
+    user: Option<UserRef>,
     request_id: Option<Text<'a>>,
     issued_revision: Option<Revision>,
 }
@@ -250,24 +253,24 @@ struct RawCompare<'a> {
 pub(super) fn decode(json: &[u8]) -> Result<Command, CommandError> {
     let mut raw: RawOp<'_> = serde_json::from_slice(json).map_err(|error| malformed(&error))?;
     let (user, id, issued) = (raw.user.take(), raw.request_id.take(), raw.issued_revision.take());
-    match op_of(raw)? {
-        Op::Txn(txn) => by(once(Command::Txn(txn), id, issued)?, user),
+    match decode_op(raw)? {
+        Op::Txn(txn) => with_user(with_request_id(Command::Txn(txn), id, issued)?, user),
         _ => unreachable!("the caller has read its name"),
     }
 }
 
 /// Every field that an operation does not have is an error: a reader that ignored it would do something else than its
 /// writer meant.
-fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
+fn decode_op(raw: RawOp<'_>) -> Result<Op, CommandError> {
     let command =
         [SET, DELETE, DELETE_RANGE, GET, LIST, TXN].into_iter().find(|known| *known == raw.command.0);
     let command = command.ok_or_else(|| unknown(&raw.command.0))?;
     let missing = |field| CommandError::Missing { command, field };
     let stray = stray_field(&raw, command);
-    let key = bytes_of(command, "key", raw.key, raw.key64)?;
-    let value = bytes_of(command, "value", raw.value, raw.value64)?;
-    let start = bytes_of(command, "start", raw.start, raw.start64)?;
-    let end = bytes_of(command, "end", raw.end, raw.end64)?;
+    let key = decode_bytes(command, "key", raw.key, raw.key64)?;
+    let value = decode_bytes(command, "value", raw.value, raw.value64)?;
+    let start = decode_bytes(command, "start", raw.start, raw.start64)?;
+    let end = decode_bytes(command, "end", raw.end, raw.end64)?;
     if let Some(field) = stray {
         return Err(CommandError::Unexpected { command, field });
     }
@@ -300,7 +303,7 @@ fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
             range: range()?,
             created: Revisions { min: raw.min_create_revision, max: raw.max_create_revision },
             modified: Revisions { min: raw.min_mod_revision, max: raw.max_mod_revision },
-            sort: raw.sort.map_or(Ok(Sort::default()), sort_of)?,
+            sort: raw.sort.map_or(Ok(Sort::default()), decode_sort)?,
             reverse: raw.reverse.unwrap_or_default(),
             limit: raw.limit.ok_or_else(|| missing("limit"))?,
             max_bytes: raw.max_bytes.ok_or_else(|| missing("max_bytes"))?,
@@ -313,9 +316,9 @@ fn op_of(raw: RawOp<'_>) -> Result<Op, CommandError> {
             let failure = raw.failure.ok_or_else(|| missing("failure"))?;
             Op::Txn(Txn {
                 if_lease: raw.if_lease,
-                compare: compare.into_iter().map(compare_of).collect::<Result<_, _>>()?,
-                success: success.into_iter().map(op_of).collect::<Result<_, _>>()?,
-                failure: failure.into_iter().map(op_of).collect::<Result<_, _>>()?,
+                compare: compare.into_iter().map(decode_compare).collect::<Result<_, _>>()?,
+                success: success.into_iter().map(decode_op).collect::<Result<_, _>>()?,
+                failure: failure.into_iter().map(decode_op).collect::<Result<_, _>>()?,
             })
         }
     })
@@ -350,17 +353,20 @@ fn stray_field(raw: &RawOp<'_>, command: &'static str) -> Option<&'static str> {
         ("request_id", raw.request_id.is_some(), &[]),
         ("issued_revision", raw.issued_revision.is_some(), &[]),
     ];
-    given.iter().find(|(_, is_given, of)| *is_given && !of.contains(&command)).map(|(field, ..)| *field)
+    given
+        .iter()
+        .find(|(_, is_given, commands)| *is_given && !commands.contains(&command))
+        .map(|(field, ..)| *field)
 }
 
-fn sort_of(Text(name): Text<'_>) -> Result<Sort, CommandError> {
+fn decode_sort(Text(name): Text<'_>) -> Result<Sort, CommandError> {
     let known = SORTS.iter().find(|(_, known)| *known == name);
     known.map(|(sort, _)| *sort).ok_or_else(|| CommandError::Order { name: name.into_owned() })
 }
 
-fn compare_of(raw: RawCompare<'_>) -> Result<Compare, CommandError> {
-    let key = bytes_of(TXN, "key", raw.key, raw.key64)?;
-    let prefix = bytes_of(TXN, "prefix", raw.prefix, raw.prefix64)?;
+fn decode_compare(raw: RawCompare<'_>) -> Result<Compare, CommandError> {
+    let key = decode_bytes(TXN, "key", raw.key, raw.key64)?;
+    let prefix = decode_bytes(TXN, "prefix", raw.prefix, raw.prefix64)?;
     let keys = match (key, prefix) {
         (Some(key), None) if key.is_empty() => return Err(CommandError::EmptyKey),
         (Some(key), None) => CompareTarget::Key(key),
@@ -368,7 +374,7 @@ fn compare_of(raw: RawCompare<'_>) -> Result<Compare, CommandError> {
         (None, None) | (Some(_), Some(_)) => return Err(CommandError::Comparison),
     };
     let result = RESULTS.iter().find(|(_, name)| *name == raw.result.0).ok_or(CommandError::Comparison)?.0;
-    let value = bytes_of(TXN, "value", raw.value, raw.value64)?.map(Operand::Value);
+    let value = decode_bytes(TXN, "value", raw.value, raw.value64)?.map(Operand::Value);
     let numbers = [
         raw.version.map(Operand::Version),
         raw.create_revision.map(Operand::CreateRevision),

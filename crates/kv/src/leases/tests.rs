@@ -55,7 +55,7 @@ fn stored(store: &Store, key: &str) -> (String, LeaseId) {
 /// A store with a lease and two keys that are attached to it.
 fn store() -> Store {
     let mut store = Store::new();
-    store.remember_deletions();
+    store.enable_tombstones();
     run(&mut store, &grant(LEASE));
     run(&mut store, &set("a", Some("1"), Attachment::To(LEASE)));
     run(&mut store, &set("b", Some("1"), Attachment::To(LEASE)));
@@ -155,7 +155,7 @@ fn checkpoint(granted: LogIndex) -> Command {
 }
 
 #[test]
-fn what_a_leader_says_of_a_lease_does_not_touch_a_later_one_with_the_same_id() {
+fn leader_commands_for_a_lease_do_not_affect_a_later_one_with_the_same_id() {
     let mut store = store();
     let granted = store.lease(LEASE).expect("it exists").granted;
     run(&mut store, &revoke(LEASE));
@@ -179,7 +179,7 @@ fn a_renewal_clears_the_deadline_and_leaves_the_clock() {
 }
 
 #[test]
-fn a_lease_takes_only_so_many_keys() {
+fn the_number_of_keys_on_a_lease_is_limited() {
     let mut store = store();
     for number in 2..MAX_LEASE_KEYS {
         let command = set(&format!("k{number}"), Some(""), Attachment::To(LEASE));
@@ -199,7 +199,7 @@ fn all_lines(store: &Store) -> String {
 }
 
 #[test]
-fn leases_have_lines_between_the_deletions_and_the_keys() {
+fn lease_lines_come_between_tombstones_and_keys() {
     let mut store = store();
     run(&mut store, &Command::Delete { key: bytes("b"), if_mod_revision: None });
     run(&mut store, &checkpoint(LogIndex::new(1)));
@@ -235,9 +235,9 @@ fn leases_have_lines_between_the_deletions_and_the_keys() {
 proptest! {
     /// A store with leases survives its lines, and behaves like the original from there on.
     #[test]
-    fn leases_survive_their_lines(history in history(), later in history()) {
+    fn leases_round_trip_through_snapshot_lines(history in history(), later in history()) {
         let mut store = Store::new();
-        store.remember_deletions();
+        store.enable_tombstones();
         for command in &history {
             run(&mut store, command);
         }

@@ -62,7 +62,7 @@ pub enum LineError {
     },
     /// There are too many deletions, or some that the store has forgotten.
     #[error("no store remembers these {found} deletions")]
-    Deletions {
+    Tombstones {
         /// How many lines there are.
         found: usize,
     },
@@ -144,12 +144,12 @@ fn parse_any(lines: &[u8], number: u64) -> Result<ParsedLine, LineError> {
     let line = &lines[..length];
     let parsed = match first_field(line) {
         Some("key" | "key64") | None => parse_pair(line),
-        Some("deleted" | "deleted64") => parse_deletion(line),
+        Some("deleted" | "deleted64") => parse_tombstone(line),
         Some("access") => parse_access(line),
-        Some("forgotten") => parse_forgotten(line),
+        Some("forgotten") => parse_compacted_through(line),
         Some("lease_clock_ms") => parse_lease_clock(line),
         Some("lease") => parse_lease(line),
-        Some("forgotten_requests") => parse_forgotten_requests(line),
+        Some("forgotten_requests") => parse_expired_requests(line),
         Some("request") => parse_json(line).map(Line::Request),
         // An unknown type takes precedence over any other error in the line.
         Some(name) => return Err(LineError::UnknownType { line: number, name: name.to_owned() }),
@@ -217,7 +217,7 @@ struct RawLease {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawDeletion<'a> {
+struct RawTombstone<'a> {
     #[serde(borrow)]
     deleted: Option<Text<'a>>,
     deleted64: Option<Text<'a>>,
@@ -226,8 +226,9 @@ struct RawDeletion<'a> {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawForgottenRequests {
-    forgotten_requests: Revision,
+struct RawExpiredRequests {
+    #[serde(rename = "forgotten_requests")]
+    expired_requests: Revision,
     #[serde(default)]
     user: u64,
 }
@@ -240,8 +241,9 @@ struct RawAccess {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct RawForgotten {
-    forgotten: Revision,
+struct RawCompactedThrough {
+    #[serde(rename = "forgotten")]
+    compacted_through: Revision,
 }
 
 /// Whether a key can have these numbers. The first change takes revision 2.
@@ -254,8 +256,8 @@ fn parse_json<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
     serde_json::from_slice(line).map_err(|error| error.to_string().replace(char::is_control, "?"))
 }
 
-fn key_of(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
-    let key = bytes_of(field, text, base64)?;
+fn decode_key(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Key, String> {
+    let key = decode_bytes(field, text, base64)?;
     if key.is_empty() { Err("the key is empty".to_owned()) } else { Ok(Key::from(&key[..])) }
 }
 
@@ -266,23 +268,21 @@ fn parse_access(line: &[u8]) -> Result<OwnedLine, String> {
     }
 }
 
-fn parse_forgotten(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawForgotten = parse_json(line)?;
-    Ok(Line::Forgotten(raw.forgotten))
+fn parse_compacted_through(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawCompactedThrough = parse_json(line)?;
+    Ok(Line::CompactedThrough(raw.compacted_through))
 }
 
-fn parse_forgotten_requests(line: &[u8]) -> Result<OwnedLine, String> {
+fn parse_expired_requests(line: &[u8]) -> Result<OwnedLine, String> {
     match parse_json(line)? {
-        RawForgottenRequests { forgotten_requests: NEVER, .. } => {
-            Err("requests are never forgotten".to_owned())
-        }
-        raw => Ok(Line::ForgottenRequests(raw.user, raw.forgotten_requests)),
+        RawExpiredRequests { expired_requests: NEVER, .. } => Err("requests are never forgotten".to_owned()),
+        raw => Ok(Line::ExpiredRequests(raw.user, raw.expired_requests)),
     }
 }
 
-fn parse_deletion(line: &[u8]) -> Result<OwnedLine, String> {
-    let raw: RawDeletion<'_> = parse_json(line)?;
-    Ok(Line::Deletion(key_of("deleted", raw.deleted, raw.deleted64)?, raw.revision))
+fn parse_tombstone(line: &[u8]) -> Result<OwnedLine, String> {
+    let raw: RawTombstone<'_> = parse_json(line)?;
+    Ok(Line::Tombstone(decode_key("deleted", raw.deleted, raw.deleted64)?, raw.revision))
 }
 
 fn parse_lease_clock(line: &[u8]) -> Result<OwnedLine, String> {
@@ -303,8 +303,8 @@ fn parse_lease(line: &[u8]) -> Result<OwnedLine, String> {
 
 fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
     let raw: RawPair<'_> = parse_json(line)?;
-    let key = key_of("key", raw.key, raw.key64)?;
-    let value = Bytes::from(bytes_of("value", raw.value, raw.value64)?.into_boxed_slice());
+    let key = decode_key("key", raw.key, raw.key64)?;
+    let value = Bytes::from(decode_bytes("value", raw.value, raw.value64)?.into_boxed_slice());
     let RawPair { create_revision, mod_revision, version, lease, .. } = raw;
     let versioned = VersionedValue { value, create_revision, mod_revision, version, lease };
     if !is_possible(&versioned) {
@@ -314,7 +314,7 @@ fn parse_pair(line: &[u8]) -> Result<OwnedLine, String> {
 }
 
 /// A field's bytes, from whichever form is present.
-fn bytes_of(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
+fn decode_bytes(field: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Vec<u8>, String> {
     match (text, base64) {
         (Some(Text(text)), None) => Ok(text.into_owned().into_bytes()),
         (None, Some(Text(base64))) => {

@@ -136,7 +136,7 @@ fn a_map_is_not_built_from_pairs_that_do_not_rise() {
 }
 
 #[test]
-fn a_search_for_what_is_new_looks_at_little_else() {
+fn range_since_skips_most_older_entries() {
     let mut map = OrderedMap::default();
     for number in (0..5000_u16).chain((0..5000).step_by(1000)) {
         let before = map.insert(&number.to_be_bytes(), 1_u64);
@@ -195,7 +195,7 @@ proptest! {
             for first in [&b""[..], &[3], &start] {
                 let in_range = |key: &[u8]| key >= first && end.is_none_or(|end| key < end);
                 let wanted = model.iter().filter(|(key, _)| in_range(key));
-                let wanted: Usage = wanted.map(|(key, value)| Usage::of(key, value.size_bytes())).sum();
+                let wanted: Usage = wanted.map(|(key, value)| Usage::for_pair(key, value.size_bytes())).sum();
                 prop_assert_eq!(map.usage(first, end), wanted);
             }
         }

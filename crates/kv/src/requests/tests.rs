@@ -15,12 +15,12 @@ fn delete(key: &str) -> Command {
     Command::Delete { key: bytes(key), if_mod_revision: None }
 }
 
-fn named(id: &str) -> Once {
-    Once { id: id.to_owned(), issued: None }
+fn named(id: &str) -> RequestId {
+    RequestId { id: id.to_owned(), issued: None }
 }
 
-fn once(id: &str, command: Command) -> Command {
-    Command::Once(named(id), Box::new(command))
+fn with_request_id(id: &str, command: Command) -> Command {
+    Command::Idempotent(named(id), Box::new(command))
 }
 
 fn run(store: &mut Store, command: &Command) -> Outcome {
@@ -28,15 +28,15 @@ fn run(store: &mut Store, command: &Command) -> Outcome {
 }
 
 #[test]
-fn pitfall_52_a_request_that_comes_again_gets_the_first_response() {
+fn pitfall_52_a_retried_request_gets_the_first_response() {
     let mut store = Store::new();
-    let first = run(&mut store, &once("a", set("k", "1")));
+    let first = run(&mut store, &with_request_id("a", set("k", "1")));
     assert_eq!(first, Outcome { revision: Revision::new(2), effect: Effect::Set { prev: None } });
     run(&mut store, &set("k", "2"));
-    assert_eq!(run(&mut store, &once("a", set("k", "1"))), first);
+    assert_eq!(run(&mut store, &with_request_id("a", set("k", "1"))), first);
     assert_eq!(store.get(b"k").map(|stored| &stored.value[..]), Some(&b"2"[..]), "it was not applied again");
-    let gone = run(&mut store, &once("b", delete("k")));
-    let again = run(&mut store, &once("b", delete("k")));
+    let gone = run(&mut store, &with_request_id("b", delete("k")));
+    let again = run(&mut store, &with_request_id("b", delete("k")));
     assert_eq!((again.revision, again.effect.is_change()), (gone.revision, true), "one key was deleted");
     // What a transaction returns is a part of its response.
     let get = Op::Get { key: bytes("k") };
@@ -45,47 +45,50 @@ fn pitfall_52_a_request_that_comes_again_gets_the_first_response() {
         ..Txn::default()
     };
     run(&mut store, &set("k", "3"));
-    let first = run(&mut store, &once("c", Command::Txn(txn())));
+    let first = run(&mut store, &with_request_id("c", Command::Txn(txn())));
     assert!(
         matches!(&first.effect, Effect::Txn(effect) if matches!(effect.effects[0], OpEffect::Got(Some(_))))
     );
-    assert_eq!(run(&mut store, &once("c", Command::Txn(txn()))), first);
+    assert_eq!(run(&mut store, &with_request_id("c", Command::Txn(txn()))), first);
 }
 
 #[test]
-fn a_condition_that_did_not_hold_still_does_not() {
+fn a_failed_condition_still_fails_on_retry() {
     let mut store = Store::new();
     let only_if =
         |revision| Command::Delete { key: bytes("k"), if_mod_revision: Some(Revision::new(revision)) };
-    let first = run(&mut store, &once("a", only_if(2)));
+    let first = run(&mut store, &with_request_id("a", only_if(2)));
     assert_eq!(first.effect, Effect::ConditionFailed { found: Revision::new(0) });
     run(&mut store, &set("k", "1"));
-    assert_eq!(run(&mut store, &once("a", only_if(2))), first);
+    assert_eq!(run(&mut store, &with_request_id("a", only_if(2))), first);
 }
 
 #[test]
 fn an_id_belongs_to_one_request() {
     let mut store = Store::new();
-    run(&mut store, &once("a", set("k", "1")));
+    run(&mut store, &with_request_id("a", set("k", "1")));
     for other in [set("k", "2"), set("l", "1"), delete("k")] {
-        assert_eq!(run(&mut store, &once("a", other)).effect, Effect::Refused(Refusal::OtherRequest));
+        assert_eq!(
+            run(&mut store, &with_request_id("a", other)).effect,
+            Effect::Refused(Refusal::OtherRequest)
+        );
     }
     assert_eq!(store.revision(), Revision::new(2));
 }
 
 #[test]
-fn pitfall_109_what_is_remembered_survives_the_lines_of_the_store() {
+fn pitfall_109_request_records_round_trip_through_snapshot_lines() {
     let mut store = Store::new();
-    run(&mut store, &once("a \"quoted\" id", set("k", "1")));
+    run(&mut store, &with_request_id("a \"quoted\" id", set("k", "1")));
     let txn = Txn { success: vec![Op::Delete { key: bytes("k"), prev_kv: true }], ..Txn::default() };
-    run(&mut store, &once("b", Command::Txn(txn.clone())));
+    run(&mut store, &with_request_id("b", Command::Txn(txn.clone())));
     let (mut lines, mut out) = (store.lines(), Vec::new());
     while lines.next(&mut out) > 0 {}
     assert_eq!(out.len() as u64, store.size_bytes());
     let block = StoreBlock::parse(&out).expect("its own lines");
     let mut read = Store::assemble([block], store.applied(), store.revision()).expect("its own lines");
     assert_eq!(read.state_hash(), store.state_hash());
-    let again = once("b", Command::Txn(txn));
+    let again = with_request_id("b", Command::Txn(txn));
     assert_eq!(run(&mut read, &again), run(&mut store, &again));
     let twice = [&out[..], &String::from_utf8_lossy(&out).replace("\"index\":", "\"index\":1").into_bytes()];
     let block = StoreBlock::parse(&twice.concat()).expect("they rise");
@@ -93,63 +96,64 @@ fn pitfall_109_what_is_remembered_survives_the_lines_of_the_store() {
 }
 
 #[test]
-fn pitfall_109_a_request_is_refused_if_the_memory_does_not_reach_back() {
+fn pitfall_109_a_request_is_refused_if_its_record_may_have_expired() {
     let mut requests = Requests::default();
     let outcome =
         |revision| Outcome { revision: Revision::new(revision), effect: Effect::Set { prev: None } };
     for number in 1..=MAX_REQUESTS as u64 + 1 {
-        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome(number + 1));
+        requests.record_outcome(&number.to_string(), LogIndex::new(number), 0, &outcome(number + 1));
     }
     // The first block begins at index 0, which no entry has.
-    let forgotten = BLOCK_ENTRIES - 1;
-    assert_eq!(requests.len, MAX_REQUESTS + 1 - forgotten as usize);
-    assert_eq!(requests.forgotten_for("any"), Revision::new(forgotten + 1));
-    assert!(requests.get(&forgotten.to_string(), 0).is_none());
-    assert!(requests.get(&(forgotten + 1).to_string(), 0).is_some());
+    let expired_through = BLOCK_ENTRIES - 1;
+    assert_eq!(requests.len, MAX_REQUESTS + 1 - expired_through as usize);
+    assert_eq!(requests.expired_through_for("any"), Revision::new(expired_through + 1));
+    assert!(requests.get(&expired_through.to_string(), 0).is_none());
+    assert!(requests.get(&(expired_through + 1).to_string(), 0).is_some());
     let mut store = Store::new();
-    store.forget_requests(Revision::new(3));
+    store.expire_requests(Revision::new(3));
     let issued_at = |revision| {
-        let once = Once { id: "new".to_owned(), issued: Some(Revision::new(revision)) };
-        Command::Once(once, Box::new(set("k", "1")))
+        let request_id = RequestId { id: "new".to_owned(), issued: Some(Revision::new(revision)) };
+        Command::Idempotent(request_id, Box::new(set("k", "1")))
     };
-    let forgotten = Revision::new(3);
-    assert_eq!(run(&mut store, &issued_at(3)).effect, Effect::Refused(Refusal::TooOld { forgotten }));
+    let expired_through = Revision::new(3);
+    assert_eq!(run(&mut store, &issued_at(3)).effect, Effect::Refused(Refusal::TooOld { expired_through }));
     assert!(run(&mut store, &issued_at(4)).effect.is_change(), "it cannot have been applied before");
 }
 
 #[test]
-fn large_responses_make_the_memory_shorter() {
+fn large_responses_make_records_expire_sooner() {
     let mut requests = Requests::default();
     let value = Bytes::from(vec![b'x'; 3 << 20]);
-    let got = OpEffect::Got(Some(VersionedValue { value, ..VersionedValue::default() }.of(&bytes("k"))));
+    let got =
+        OpEffect::Got(Some(VersionedValue { value, ..VersionedValue::default() }.with_key(&bytes("k"))));
     let effect = Effect::Txn(crate::TxnEffect { succeeded: true, effects: vec![got] });
     for number in 1..=100 {
         let outcome = Outcome { revision: Revision::new(number), effect: effect.clone() };
-        requests.remember(&number.to_string(), LogIndex::new(number), 0, &outcome);
+        requests.record_outcome(&number.to_string(), LogIndex::new(number), 0, &outcome);
     }
     assert!(requests.len < 70 && requests.size_bytes() <= MAX_REQUESTS_BYTES);
-    assert_eq!(requests.forgotten_for("any"), Revision::new(100 - requests.len as u64));
+    assert_eq!(requests.expired_through_for("any"), Revision::new(100 - requests.len as u64));
 }
 
 #[test]
-fn a_request_that_says_how_old_it_is_only_the_second_time_is_the_same() {
+fn a_retry_that_adds_an_issued_revision_is_the_same_request() {
     let mut store = Store::new();
-    let first = run(&mut store, &once("a", set("k", "1")));
-    let issued = Once { issued: Some(Revision::new(1)), ..named("a") };
-    assert_eq!(run(&mut store, &Command::Once(issued, Box::new(set("k", "1")))), first);
+    let first = run(&mut store, &with_request_id("a", set("k", "1")));
+    let issued = RequestId { issued: Some(Revision::new(1)), ..named("a") };
+    assert_eq!(run(&mut store, &Command::Idempotent(issued, Box::new(set("k", "1")))), first);
 }
 
 #[test]
-fn a_clone_remembers_the_same() {
+fn a_clone_has_the_same_request_records() {
     let mut store = Store::new();
     // In several blocks.
-    let sets = (0..100).map(|number| once(&number.to_string(), set("k", "1")));
+    let sets = (0..100).map(|number| with_request_id(&number.to_string(), set("k", "1")));
     let outcomes: Vec<_> = sets.clone().map(|set| run(&mut store, &set)).collect();
     let mut clone = store.clone();
     for (set, outcome) in sets.zip(outcomes) {
         assert_eq!(run(&mut clone, &set).revision, outcome.revision);
     }
-    run(&mut clone, &once("new", set("k", "2")));
+    run(&mut clone, &with_request_id("new", set("k", "2")));
     assert_ne!(clone.state_hash(), store.state_hash());
 }
 
@@ -160,11 +164,15 @@ fn pitfall_127_a_long_response_is_not_remembered() {
     let keep = Op::Set { key: bytes("long"), value: None, lease: crate::Attachment::None, prev_kv: true };
     let swap = Command::Txn(Txn { success: vec![keep], ..Txn::default() });
     let before = store.size_bytes();
-    let first = run(&mut store, &once("b", swap.clone()));
+    let first = run(&mut store, &with_request_id("b", swap.clone()));
     assert!(first.effect.size_bytes() > 5000, "the first response is whole");
     // A response without the value would say that there was none.
-    let effect = Effect::Refused(Refusal::TooOld { forgotten: first.revision });
-    assert_eq!(run(&mut store, &once("b", swap)), Outcome { effect, ..first }, "it is not applied again");
+    let effect = Effect::Refused(Refusal::TooOld { expired_through: first.revision });
+    assert_eq!(
+        run(&mut store, &with_request_id("b", swap)),
+        Outcome { effect, ..first },
+        "it is not applied again"
+    );
     assert!(store.size_bytes() < before + 200, "{} bytes after {before}", store.size_bytes());
 }
 
@@ -172,38 +180,41 @@ fn pitfall_127_a_long_response_is_not_remembered() {
 fn a_request_has_the_same_digest_in_every_version() {
     // Members of two versions may get the first attempt and the second.
     let spelled = br#"{"command":"SET","key":"k","value":"1","request_id":"a""#;
-    assert_eq!(named("a").digest(None, &once("a", set("k", "1")).encode()), XxHash3_64::oneshot(spelled));
+    assert_eq!(
+        named("a").digest(None, &with_request_id("a", set("k", "1")).encode()),
+        XxHash3_64::oneshot(spelled)
+    );
 }
 
 #[test]
-fn nobody_pushes_out_the_share_of_another_user() {
+fn a_user_cannot_evict_records_within_another_users_reservation() {
     let send = |requests: &mut Requests, numbers: std::ops::Range<u64>| {
         for number in numbers {
             let user = if number % 1000 == 1 { "ann" } else { "eve" };
             let outcome = Outcome { revision: Revision::new(number), effect: Effect::Set { prev: None } };
-            requests.remember(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome);
+            requests.record_outcome(&format!("{user}\0{number}"), LogIndex::new(number), 0, &outcome);
         }
     };
     let (mut requests, full) = (Requests::default(), MAX_REQUESTS as u64);
     send(&mut requests, 1..full + 3000);
     assert!(requests.get("ann\x001", 0).is_some() && requests.get("eve\x002000", 0).is_none());
-    assert!(requests.len() <= MAX_REQUESTS && requests.forgotten_for("any") >= Revision::new(2000));
+    assert!(requests.len() <= MAX_REQUESTS && requests.expired_through_for("any") >= Revision::new(2000));
     // A node that begins with a database file forgets the same.
     let mut loaded = Requests::default();
-    requests.forgotten().for_each(|(user, through)| loaded.set_forgotten(user, through));
+    requests.expired_through().for_each(|(user, through)| loaded.set_expired_through(user, through));
     assert!(requests.after(LogIndex::ZERO).all(|done| loaded.add(done.clone())));
     for requests in [&mut requests, &mut loaded] {
         send(requests, full + 3000..full + 6000);
     }
     assert_eq!(loaded.hash_sum(), requests.hash_sum());
     // Nor does anybody make the requests of another user look too old.
-    assert_eq!(requests.forgotten_for("ann\0new"), NEVER);
-    assert!(requests.forgotten_for("eve\0new") >= Revision::new(5000));
-    assert_eq!(requests.forgotten_for("without a user"), requests.forgotten_for("eve\0new"));
+    assert_eq!(requests.expired_through_for("ann\0new"), NEVER);
+    assert!(requests.expired_through_for("eve\0new") >= Revision::new(5000));
+    assert_eq!(requests.expired_through_for("without a user"), requests.expired_through_for("eve\0new"));
 }
 
 #[test]
-fn what_is_forgotten_of_each_user_is_in_the_lines_of_a_store() {
+fn the_expired_revision_of_each_user_is_in_the_snapshot_lines() {
     let text = "{\"forgotten_requests\":1}\n{\"forgotten_requests\":3,\"user\":7}\n{\"forgotten_requests\":2,\"user\":9}\n";
     let block = StoreBlock::parse(text.as_bytes()).unwrap();
     let store = Store::assemble([block], LogIndex::new(9), Revision::new(3)).unwrap();

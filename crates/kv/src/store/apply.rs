@@ -15,7 +15,7 @@ use super::quota::Growth;
 use super::work::HASHED_BYTES;
 use super::{Store, StoredValue};
 use crate::access::owner_id;
-use crate::command::{Command, CommandError, Once, Signer};
+use crate::command::{Command, CommandError, RequestId, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
 use crate::json::plain_key_of_set;
 use crate::lease::{Attachment, Lease};
@@ -74,22 +74,28 @@ impl Store {
         self.advance(index);
         self.changes.clear();
         self.touched_keys = 0;
-        let (signer, command) = match command {
-            Command::By(signer, command) => (Some(signer), *command),
+        let (user_ref, command) = match command {
+            Command::Authenticated(user_ref, command) => (Some(user_ref), *command),
             command => (None, command),
         };
-        let (signer, user) = (signer.as_ref(), signer.as_ref().map(Signer::user));
-        let (once, command) = match command {
-            Command::Once(once, command) => (Some(once), *command),
+        let (user_ref, user) = (user_ref.as_ref(), user_ref.as_ref().map(UserRef::user));
+        let (request_id, command) = match command {
+            Command::Idempotent(request_id, command) => (Some(request_id), *command),
             command => (None, command),
         };
         // First of all: what an earlier request did is nothing for those who have lost the right.
-        if let Some(refusal) = self.forbids(signer, &command) {
+        if let Some(refusal) = self.auth_refusal(user_ref, &command) {
             return Ok(Outcome { revision: self.revision, effect: Effect::Refused(refusal) });
         }
-        Ok(match once {
-            Some(once) => self.carry_out_once(index, user, &once, command, once.digest(signer, payload)),
-            None => self.carry_out(index, user, command),
+        Ok(match request_id {
+            Some(request_id) => self.execute_idempotent(
+                index,
+                user,
+                &request_id,
+                command,
+                request_id.digest(user_ref, payload),
+            ),
+            None => self.execute(index, user, command),
         })
     }
 
@@ -107,13 +113,13 @@ impl Store {
     }
 
     /// Carries out a command, unless that goes beyond a quota of its user.
-    fn carry_out(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
+    fn execute(&mut self, index: LogIndex, user: Option<&str>, command: Command) -> Outcome {
         let next = self.revision.next();
         let effect = match command {
             Command::Set { key, value, if_mod_revision } => {
                 match self.other_revision(&key, if_mod_revision) {
                     Some(found) => Effect::ConditionFailed { found },
-                    None => match self.refuses_growth(user, |_| Growth::of_set(&key, value.len())) {
+                    None => match self.quota_refusal(user, |_| Growth::for_set(&key, value.len())) {
                         Some(refusal) => Effect::Refused(refusal),
                         None => Effect::Set { prev: self.set(key, Some(value), Attachment::None, next) },
                     },
@@ -124,27 +130,27 @@ impl Store {
                 None => Effect::Deleted { prev: self.delete(&key, next).map(Arc::unwrap_or_clone) },
             },
             Command::Txn(txn) => self.run_txn(user, &txn, next),
-            Command::Forget { through } => {
-                if command != Command::NOTHING {
-                    mark!(DeletionsForgotten);
+            Command::CompactTombstones { through } => {
+                if command != Command::NOOP {
+                    mark!(TombstonesCompacted);
                 }
-                self.deletions.forget(through.min(self.revision));
+                self.tombstones.compact(through.min(self.revision));
                 Effect::Noted
             }
             Command::Bump { revision } => {
                 self.revision = self.revision.max(revision);
                 // Whoever asks what has changed since an earlier revision may mean another history.
-                self.deletions.begin(self.revision);
-                self.deletions.forget(self.revision);
+                self.tombstones.begin(self.revision);
+                self.tombstones.compact(self.revision);
                 Effect::Noted
             }
             Command::Grant { lease, ttl_ms, label } => {
                 if self.lease(lease).is_some() {
                     Effect::Refused(Refusal::LeaseExists(lease))
-                } else if let Some(refusal) = self.refuses_growth(user, |_| Growth::of_lease()) {
+                } else if let Some(refusal) = self.quota_refusal(user, |_| Growth::for_lease()) {
                     Effect::Refused(refusal)
                 } else {
-                    let owner = user.filter(|_| self.guard().is_some()).map_or(0, owner_id);
+                    let owner = user.filter(|_| self.enabled_access().is_some()).map_or(0, owner_id);
                     let label = label.map(Arc::new);
                     let granted =
                         Lease { granted: index, ttl_ms, left_ms: ttl_ms, measured_at_ms: 0, owner, label };
@@ -157,20 +163,22 @@ impl Store {
                 self.leases.checkpoint(&checkpoint);
                 Effect::Noted
             }
-            Command::Access(change) => match self.guard.changed(&change) {
-                Ok(guard) => {
-                    self.guard = guard;
+            Command::Access(change) => match self.auth.changed(&change) {
+                Ok(auth) => {
+                    self.auth = auth;
                     Effect::Noted
                 }
                 Err(refusal) => Effect::Refused(refusal),
             },
-            Command::By(..) | Command::Once(..) => unreachable!("the caller has unwrapped it"),
+            Command::Authenticated(..) | Command::Idempotent(..) => {
+                unreachable!("the caller has unwrapped it")
+            }
         };
         Outcome { revision: self.revision, effect }
     }
 
     /// Why a user may not add this, if there is a reason.
-    fn refuses_growth<'c>(
+    fn quota_refusal<'c>(
         &mut self,
         user: Option<&str>,
         growth: impl FnOnce(&Self) -> Growth<'c>,
@@ -181,54 +189,54 @@ impl Store {
     }
 
     /// Carries out a command, unless it was carried out before.
-    fn carry_out_once(
+    fn execute_idempotent(
         &mut self,
         index: LogIndex,
         user: Option<&str>,
-        once: &Once,
+        request_id: &RequestId,
         command: Command,
         digest: u64,
     ) -> Outcome {
         let revision = self.revision;
         let refused = |refusal| Outcome { revision, effect: Effect::Refused(refusal) };
-        let id = once.id_of(user);
+        let id = request_id.scoped_id(user);
         let done = self.requests.get(&id, digest);
-        if let Some(done) = done.or_else(|| self.done_under_other_rights(user, once, digest)) {
-            mark!(RequestRepeated);
+        if let Some(done) = done.or_else(|| self.outcome_before_auth_toggle(user, request_id, digest)) {
+            mark!(RequestDeduplicated);
             return done.unwrap_or_else(|OtherRequest| refused(Refusal::OtherRequest));
         }
-        let forgotten = self.requests.forgotten_for(&id);
-        if once.issued.is_some_and(|issued| issued <= forgotten) {
-            return refused(Refusal::TooOld { forgotten });
+        let expired_through = self.requests.expired_through_for(&id);
+        if request_id.issued.is_some_and(|issued| issued <= expired_through) {
+            return refused(Refusal::TooOld { expired_through });
         }
-        let outcome = self.carry_out(index, user, command);
+        let outcome = self.execute(index, user, command);
         if let Effect::Refused(Refusal::Forbidden | Refusal::OverQuota { .. }) = outcome.effect {
             // As if the rights had refused it before: with another right, or with room for it, it may come again.
             return outcome;
         }
         let revision = outcome.revision;
         // A user whose responses are long would push out the requests of all others.
-        let too_long = outcome
-            .effect
-            .is_too_long()
-            .then(|| Outcome { revision, effect: Effect::Refused(Refusal::TooOld { forgotten: revision }) });
-        self.requests.remember(&id, index, digest, too_long.as_ref().unwrap_or(&outcome));
+        let too_long = outcome.effect.is_too_long().then(|| Outcome {
+            revision,
+            effect: Effect::Refused(Refusal::TooOld { expired_through: revision }),
+        });
+        self.requests.record_outcome(&id, index, digest, too_long.as_ref().unwrap_or(&outcome));
         outcome
     }
 
     /// What a request did that first came without its user, or with one: rights were turned on or off since then.
-    fn done_under_other_rights(
+    fn outcome_before_auth_toggle(
         &mut self,
         user: Option<&str>,
-        once: &Once,
+        request_id: &RequestId,
         digest: u64,
     ) -> Option<Result<Outcome, OtherRequest>> {
-        let Self { requests, guard, .. } = self;
+        let Self { requests, auth, .. } = self;
         match user {
-            Some(_) => requests.get(&once.id, digest).filter(Result::is_ok),
+            Some(_) => requests.get(&request_id.id, digest).filter(Result::is_ok),
             None => {
-                let is_user = |user: &str| guard.access().users.contains_key(user);
-                requests.get_of_any(&once.id, digest, is_user).map(Ok)
+                let is_user = |user: &str| auth.access().users.contains_key(user);
+                requests.get_for_any_user(&request_id.id, digest, is_user).map(Ok)
             }
         }
     }
@@ -245,18 +253,18 @@ impl Store {
 
     /// Carries out a transaction. Its changes get the revision `next`.
     fn run_txn(&mut self, user: Option<&str>, txn: &Txn, next: Revision) -> Effect {
-        let mut plan = Plan::by(user);
+        let mut plan = Plan::new(user);
         self.plan(txn, &mut plan);
         self.touched_keys = plan.touched_keys;
-        let growth = |store: &Self| Growth::of_txn(txn, &plan.decisions, store);
-        if let Some(refusal) = plan.refusal().or_else(|| self.refuses_growth(user, growth)) {
+        let growth = |store: &Self| Growth::for_txn(txn, &plan.decisions, store);
+        if let Some(refusal) = plan.refusal().or_else(|| self.quota_refusal(user, growth)) {
             return Effect::Refused(refusal);
         }
-        Effect::Txn(self.carry_out_txn(txn, next, &mut plan.decisions.into_iter(), &mut 0))
+        Effect::Txn(self.execute_txn(txn, next, &mut plan.decisions.into_iter(), &mut 0))
     }
 
     /// `listed_bytes`: what the Lists have returned so far.
-    fn carry_out_txn(
+    fn execute_txn(
         &mut self,
         txn: &Txn,
         next: Revision,
@@ -271,7 +279,7 @@ impl Store {
                 Op::Set { key, value, lease, prev_kv } => {
                     let prev = self.set(key.clone(), value.clone(), *lease, next);
                     OpEffect::Set {
-                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).of(key)),
+                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).with_key(key)),
                     }
                 }
                 Op::Delete { key, prev_kv } => {
@@ -279,11 +287,11 @@ impl Store {
                     let existed = prev.is_some();
                     OpEffect::Deleted {
                         existed,
-                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).of(key)),
+                        prev: prev.filter(|_| *prev_kv).map(|prev| Arc::unwrap_or_clone(prev).with_key(key)),
                     }
                 }
                 Op::DeleteRange { range, prev_kv } => self.delete_range(range, *prev_kv, next),
-                Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.of(key))),
+                Op::Get { key } => OpEffect::Got(self.get(key).cloned().map(|stored| stored.with_key(key))),
                 Op::List(selection) => {
                     let mut page = self.page(selection);
                     *listed_bytes += page.size_bytes();
@@ -294,7 +302,7 @@ impl Store {
                     }
                     OpEffect::Listed(page)
                 }
-                Op::Txn(inner) => OpEffect::Txn(self.carry_out_txn(inner, next, decisions, listed_bytes)),
+                Op::Txn(inner) => OpEffect::Txn(self.execute_txn(inner, next, decisions, listed_bytes)),
             });
         }
         TxnEffect { succeeded, effects }
@@ -343,7 +351,7 @@ impl Store {
         self.touched_keys += versioned.value.len() / HASHED_BYTES;
         self.leases.move_key(&key, prev.as_ref().map_or(LeaseId::NONE, |prev| prev.lease), versioned.lease);
         if prev.is_none() {
-            self.deletions.revive(&key);
+            self.tombstones.remove(&key);
         }
         self.changed(key, Some(versioned), prev.clone());
         prev
@@ -352,7 +360,7 @@ impl Store {
     fn delete(&mut self, key: &[u8], next: Revision) -> Option<Arc<VersionedValue>> {
         let prev = self.map.remove(key)?;
         self.revision = next;
-        self.deletions.remember(key, next);
+        self.tombstones.insert(key, next);
         let prev = self.retire(prev);
         self.leases.move_key(key, prev.lease, LeaseId::NONE);
         self.changed(Bytes::copy_from_slice(key), None, Some(Arc::clone(&prev)));

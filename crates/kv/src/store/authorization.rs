@@ -7,8 +7,8 @@ use bytes::Bytes;
 use lograft_types::{LeaseId, mark};
 
 use super::Store;
-use crate::access::{Access, Right, owner_id};
-use crate::command::{Command, Signer};
+use crate::access::{Access, Privilege, owner_id};
+use crate::command::{Command, UserRef};
 use crate::effect::Refusal;
 use crate::lease::Lease;
 use crate::selection::{KeyRange, contains};
@@ -16,19 +16,19 @@ use crate::txn::{CompareTarget, Op, Operand, Txn};
 
 impl Store {
     /// Who may do what, if that is checked.
-    pub fn guard(&self) -> Option<&Arc<Access>> {
+    pub fn enabled_access(&self) -> Option<&Arc<Access>> {
         Some(self.access()).filter(|access| access.enabled)
     }
 
     /// All roles and users.
     pub fn access(&self) -> &Arc<Access> {
-        self.guard.access()
+        self.auth.access()
     }
 
     /// Whether a lease is there for this user: it is nobody's or theirs, they are an operator, or rights are not checked.
     /// `None`: nobody was named.
     pub fn may_use(&self, user: Option<&str>, lease: &Lease) -> bool {
-        let Some(access) = self.guard() else { return true };
+        let Some(access) = self.enabled_access() else { return true };
         let is_theirs = |user| lease.owner == owner_id(user) || access.is_operator(user);
         lease.owner == 0 || user.is_some_and(is_theirs)
     }
@@ -36,7 +36,8 @@ impl Store {
     /// The leases after an id that are there for this user, in order: see [`Self::may_use`].
     pub fn leases_for(&self, user: Option<&str>, after: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
         let own = user.map(owner_id);
-        let has_all = self.guard().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
+        let has_all =
+            self.enabled_access().is_none_or(|access| user.is_some_and(|user| access.is_operator(user)));
         self.leases_after(after)
             .filter(move |(_, lease)| has_all || lease.owner == 0 || Some(lease.owner) == own)
     }
@@ -50,15 +51,15 @@ impl Store {
     /// is enough. Otherwise, anybody could end it by attaching a key of their own.
     pub fn may_keep_alive(&self, user: &str, lease: LeaseId) -> bool {
         let writable = self.access().granted(user, |keys| keys.write);
-        let is_nobodys = self.lease(lease).is_some_and(|lease| lease.owner == 0);
-        if is_nobodys && self.attached_keys(lease).any(|key| contains(&writable, key)) {
+        let is_unowned = self.lease(lease).is_some_and(|lease| lease.owner == 0);
+        if is_unowned && self.attached_keys(lease).any(|key| contains(&writable, key)) {
             return true;
         }
         self.attached_keys(lease).all(|key| contains(&writable, key))
     }
 
     /// Whether a user may know all keys that are attached to a lease, but not their values.
-    pub fn knows_keys_of(&self, user: &str, lease: LeaseId) -> bool {
+    pub fn can_list_lease_keys(&self, user: &str, lease: LeaseId) -> bool {
         let known = self.access().granted(user, |keys| keys.read || keys.write);
         self.attached_keys(lease).all(|key| contains(&known, key))
     }
@@ -66,22 +67,22 @@ impl Store {
     /// Whether a user may attach keys to a lease that is there for them. One of nobody has holders, too: they must be allowed
     /// to write its first key.
     pub(super) fn may_attach(&self, user: Option<&str>, lease: &Lease, id: LeaseId) -> bool {
-        let (Some(access), Some(user)) = (self.guard().filter(|_| lease.owner == 0), user) else {
+        let (Some(access), Some(user)) = (self.enabled_access().filter(|_| lease.owner == 0), user) else {
             return true;
         };
-        let writes = |key| access.has(user, &Right::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
+        let writes = |key| access.has(user, &Privilege::Write(KeyRange::only(&Bytes::copy_from_slice(key))));
         access.is_operator(user) || self.attached_keys(id).next().is_none_or(writes)
     }
 
     /// Why a command must not be carried out for this user, if there is a reason. `None`: nobody was named.
-    pub(super) fn forbids(&self, signer: Option<&Signer>, command: &Command) -> Option<Refusal> {
-        let access = self.guard()?;
-        if command.is_of_leader() && signer.is_none() {
+    pub(super) fn auth_refusal(&self, user_ref: Option<&UserRef>, command: &Command) -> Option<Refusal> {
+        let access = self.enabled_access()?;
+        if command.is_leader_only() && user_ref.is_none() {
             return None;
         }
-        let Some(user) = signer.filter(|signer| access.knows_signer(signer)).map(Signer::user) else {
-            mark!(NobodyRefused);
-            return Some(Refusal::Nobody);
+        let Some(user) = user_ref.filter(|user_ref| access.is_valid_user(user_ref)).map(UserRef::user) else {
+            mark!(UnauthenticatedRefused);
+            return Some(Refusal::Unauthenticated);
         };
         let has_keys = match command {
             Command::Revoke { lease, .. } if self.lease_for(Some(user), *lease).is_none() => {
@@ -93,10 +94,10 @@ impl Store {
             }
             _ => true,
         };
-        if has_keys && access.lacks_for(user, command).is_none() {
+        if has_keys && access.missing_for_command(user, command).is_none() {
             return None;
         }
-        mark!(RightMissing);
+        mark!(PermissionMissing);
         Some(Refusal::Forbidden)
     }
 }
@@ -104,18 +105,18 @@ impl Store {
 impl Access {
     /// The right that a user lacks who may write no key at all, if this is a transaction. To delete an empty range needs no
     /// other right, and would let everybody fill the log. Entries that are in the log already are not judged by this.
-    pub fn lacks_any_write(&self, user: &str, command: &Command) -> Option<Right> {
-        let command = if let Command::Once(_, command) = command { command } else { command };
+    pub fn missing_any_write(&self, user: &str, command: &Command) -> Option<Privilege> {
+        let command = if let Command::Idempotent(_, command) = command { command } else { command };
         let writes = || self.roles_of(user).flat_map(|role| &role.keys).any(|keys| keys.write);
-        (matches!(command, Command::Txn(_)) && !writes()).then(|| Right::Write(KeyRange::default()))
+        (matches!(command, Command::Txn(_)) && !writes()).then(|| Privilege::Write(KeyRange::default()))
     }
 
     /// Whether this is a user, who still has the token that has named them.
-    fn knows_signer(&self, signer: &Signer) -> bool {
-        let Some(user) = self.users.get(signer.user()) else { return false };
-        match signer {
-            Signer::User(_) => true,
-            Signer::Token { token, .. } => {
+    fn is_valid_user(&self, user_ref: &UserRef) -> bool {
+        let Some(user) = self.users.get(user_ref.user()) else { return false };
+        match user_ref {
+            UserRef::User(_) => true,
+            UserRef::Token { token, .. } => {
                 let mut from = user.tokens.range::<str, _>((Bound::Included(&**token), Bound::Unbounded));
                 from.next().is_some_and(|(sha256, _)| sha256.starts_with(token))
             }
@@ -126,29 +127,30 @@ impl Access {
     /// write.
     ///
     /// Whether there is one is the same in every version, for ever: nodes that disagreed would diverge.
-    pub fn lacks_for(&self, user: &str, command: &Command) -> Option<Right> {
+    pub fn missing_for_command(&self, user: &str, command: &Command) -> Option<Privilege> {
         match command {
             Command::Set { key, .. } | Command::Delete { key, .. } => {
-                self.lacks(user, Right::Write(KeyRange::only(key)))
+                self.missing_privilege(user, Privilege::Write(KeyRange::only(key)))
             }
-            Command::Txn(txn) => self.lacks_for_txn(user, txn),
-            Command::Grant { .. } => self.lacks(user, Right::Lease),
+            Command::Txn(txn) => self.missing_for_txn(user, txn),
+            Command::Grant { .. } => self.missing_privilege(user, Privilege::Lease),
             Command::Revoke { .. } => None,
-            Command::Access(_) => self.lacks(user, Right::Operate),
-            Command::Once(_, command) => self.lacks_for(user, command),
+            Command::Access(_) => self.missing_privilege(user, Privilege::Operate),
+            Command::Idempotent(_, command) => self.missing_for_command(user, command),
             // Only leaders propose these, and on behalf of nobody.
-            Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) | Command::By(..) => {
-                Some(Right::Operate)
-            }
+            Command::CompactTombstones { .. }
+            | Command::Bump { .. }
+            | Command::Checkpoint(_)
+            | Command::Authenticated(..) => Some(Privilege::Operate),
         }
     }
 
     /// The same for a transaction, whichever comparisons hold.
-    pub fn lacks_for_txn(&self, user: &str, txn: &Txn) -> Option<Right> {
-        let reads = |range: KeyRange| self.lacks(user, Right::Read(range));
-        let writes = |range: KeyRange| self.lacks(user, Right::Write(range));
-        let knows = |key: &Bytes| {
-            if self.knows(user, key) { None } else { reads(KeyRange::only(key)) }
+    pub fn missing_for_txn(&self, user: &str, txn: &Txn) -> Option<Privilege> {
+        let reads = |range: KeyRange| self.missing_privilege(user, Privilege::Read(range));
+        let writes = |range: KeyRange| self.missing_privilege(user, Privilege::Write(range));
+        let reads_metadata = |key: &Bytes| {
+            if self.can_read_metadata(user, key) { None } else { reads(KeyRange::only(key)) }
         };
         let changes = |range: KeyRange, prev_kv| {
             writes(range.clone()).or_else(|| if prev_kv { reads(range) } else { None })
@@ -161,7 +163,7 @@ impl Access {
                 | Operand::CreateRevision(_)
                 | Operand::ModRevision(_)
                 | Operand::Lease(_),
-            ) => knows(key),
+            ) => reads_metadata(key),
             (CompareTarget::Prefix(prefix), _) => reads(KeyRange::prefix(prefix)),
         });
         let mut operations = txn.success.iter().chain(&txn.failure);
@@ -173,10 +175,10 @@ impl Access {
                 Op::DeleteRange { range, prev_kv } => changes(range.clone(), *prev_kv),
                 Op::Get { key } => reads(KeyRange::only(key)),
                 Op::List(selection) => match selection.range.key() {
-                    Some(key) if selection.keys_only || selection.count_only => knows(key),
+                    Some(key) if selection.keys_only || selection.count_only => reads_metadata(key),
                     _ => reads(selection.range.clone()),
                 },
-                Op::Txn(inner) => self.lacks_for_txn(user, inner),
+                Op::Txn(inner) => self.missing_for_txn(user, inner),
             })
         })
     }

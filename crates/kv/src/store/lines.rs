@@ -32,10 +32,10 @@ use std::ops::Bound;
 use lograft_types::{LeaseId, LogIndex, Revision};
 
 use super::{Pair, Store, StoredValue};
-use crate::guard::Guard;
+use crate::auth_state::AuthState;
 use crate::key::Key;
 use crate::line::parse::{LineError, parse_line};
-use crate::line::{BorrowedLine, Line, OwnedLine, Place};
+use crate::line::{BorrowedLine, Line, OwnedLine, SortKey};
 use crate::ordered_map::OrderedMap;
 use crate::requests::MAX_REQUESTS;
 
@@ -50,17 +50,17 @@ const PREFETCHED_LINES: usize = 32;
 pub struct StoreLines {
     store: Store,
     /// The last line given.
-    last: Option<Place<Key>>,
+    last: Option<SortKey<Key>>,
 }
 
 impl StoreLines {
     /// Appends about 64 KiB of lines and returns how many they are; 0 if there are no more.
     pub fn next(&mut self, out: &mut Vec<u8>) -> u64 {
-        self.portion(FILL_BYTES, out)
+        self.next_chunk(FILL_BYTES, out)
     }
 
     /// Appends lines up to the one that brings them to this many bytes.
-    fn portion(&mut self, bytes: usize, out: &mut Vec<u8>) -> u64 {
+    fn next_chunk(&mut self, bytes: usize, out: &mut Vec<u8>) -> u64 {
         let full = out.len() + bytes;
         // Room for the last line, too, if it is a usual one.
         out.reserve(bytes + bytes / 8);
@@ -68,7 +68,7 @@ impl StoreLines {
         for line in prefetched(self.rest()) {
             line.append_to(out);
             count += 1;
-            last = Some(line.place());
+            last = Some(line.sort_key());
             if out.len() >= full {
                 break;
             }
@@ -79,45 +79,45 @@ impl StoreLines {
 
     /// The lines that were not given yet.
     fn rest(&self) -> impl Iterator<Item = BorrowedLine<'_>> {
-        let Store { map, deletions, leases, requests, guard, .. } = &self.store;
+        let Store { map, tombstones, leases, requests, auth, .. } = &self.store;
         let last = self.last.as_ref();
         // Where each kind begins; `None`: all of that kind were given.
-        let (deletion, lease, request, pair) = match last {
-            None | Some(Place::Access | Place::Forgotten) => {
+        let (tombstone, lease, request, pair) = match last {
+            None | Some(SortKey::Access | SortKey::CompactedThrough) => {
                 (Some(Bound::Unbounded), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
-            Some(Place::Deletion(key)) => {
+            Some(SortKey::Tombstone(key)) => {
                 (Some(Bound::Excluded(&**key)), Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded)
             }
-            Some(Place::LeaseClock) => (None, Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded),
-            Some(Place::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
-            Some(Place::ForgottenRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
-            Some(Place::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
-            Some(Place::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
+            Some(SortKey::LeaseClock) => (None, Some(LeaseId::NONE), Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(SortKey::Lease(id)) => (None, Some(*id), Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(SortKey::ExpiredRequests(_)) => (None, None, Some(LogIndex::ZERO), Bound::Unbounded),
+            Some(SortKey::Request(index)) => (None, None, Some(*index), Bound::Unbounded),
+            Some(SortKey::Pair(key)) => (None, None, None, Bound::Excluded(&**key)),
         };
-        let access = guard.line().filter(|_| last.is_none()).map(Line::Access);
-        let is_before_deletions = last.is_none_or(|last| *last < Place::Forgotten);
-        let forgotten = deletions.forgotten().filter(|_| is_before_deletions).map(Line::Forgotten);
-        let deleted = deletion.into_iter().flat_map(|after| deletions.range_from(after));
-        let deleted = deleted.map(|(key, revision)| Line::Deletion(key, revision));
-        let has_clock = leases.clock_ms() > 0 && last.is_none_or(|last| *last < Place::LeaseClock);
+        let access = auth.line().filter(|_| last.is_none()).map(Line::Access);
+        let is_before_tombstones = last.is_none_or(|last| *last < SortKey::CompactedThrough);
+        let compacted_through =
+            tombstones.compacted_through().filter(|_| is_before_tombstones).map(Line::CompactedThrough);
+        let deleted = tombstone.into_iter().flat_map(|after| tombstones.range_from(after));
+        let deleted = deleted.map(|(key, revision)| Line::Tombstone(key, revision));
+        let has_clock = leases.clock_ms() > 0 && last.is_none_or(|last| *last < SortKey::LeaseClock);
         let clock = has_clock.then_some(Line::LeaseClock(leases.clock_ms()));
         let leases = lease.into_iter().flat_map(|after| leases.after(after));
         let leases = leases.map(|(id, lease)| Line::Lease(id, lease.clone()));
-        let is_to_come = move |user| last.is_none_or(|last| *last < Place::ForgottenRequests(user));
-        let forgotten_requests = requests.forgotten().filter(move |(user, _)| is_to_come(*user));
-        let forgotten_requests =
-            forgotten_requests.map(|(user, revision)| Line::ForgottenRequests(user, revision));
+        let is_to_come = move |user| last.is_none_or(|last| *last < SortKey::ExpiredRequests(user));
+        let expired_requests = requests.expired_through().filter(move |(user, _)| is_to_come(*user));
+        let expired_requests = expired_requests.map(|(user, revision)| Line::ExpiredRequests(user, revision));
         let requests = request.into_iter().flat_map(|after| requests.after(after));
         let requests = requests.map(Line::Request);
         let pairs = map.range_from(pair).map(|(key, stored)| Line::Pair(key, stored.versioned()));
         access
             .into_iter()
-            .chain(forgotten)
+            .chain(compacted_through)
             .chain(deleted)
             .chain(clock)
             .chain(leases)
-            .chain(forgotten_requests)
+            .chain(expired_requests)
             .chain(requests)
             .chain(pairs)
     }
@@ -201,8 +201,8 @@ impl StoreBlock {
 /// What a [`StoreCheck`] needs of a block: everything but its pairs.
 #[derive(Debug, Default)]
 pub struct BlockCheck {
-    first: Option<Place<Key>>,
-    last: Option<Place<Key>>,
+    first: Option<SortKey<Key>>,
+    last: Option<SortKey<Key>>,
     /// The highest revision in it.
     newest: Option<Revision>,
     /// Everything but the pairs.
@@ -239,12 +239,12 @@ impl BlockCheck {
             }
             let (line, length) = parse_line(rest, number)?;
             rest = &rest[length..];
-            let place = line.place();
-            if block.last.as_ref().is_some_and(|last| *last >= place) {
+            let sort_key = line.sort_key();
+            if block.last.as_ref().is_some_and(|last| *last >= sort_key) {
                 return Err(LineError::OutOfOrder { line: number });
             }
-            block.first.get_or_insert_with(|| place.clone());
-            block.last = Some(place);
+            block.first.get_or_insert_with(|| sort_key.clone());
+            block.last = Some(sort_key);
             block.newest = block.newest.max(Some(line.borrowed().revision()));
             let Line::Pair(key, versioned) = line else {
                 block.others.push(line);
@@ -266,14 +266,14 @@ impl BlockCheck {
 /// Checks a store's blocks without keeping their pairs, for a caller that verifies a file and needs no map.
 #[derive(Debug, Default)]
 pub struct StoreCheck {
-    last: Option<Place<Key>>,
+    last: Option<SortKey<Key>>,
     newest: Option<Revision>,
     /// What the lines so far add up to, without the pairs.
     store: Store,
     /// Whether `store` is to be used. A check can do without the requests, which may be as large as the keys.
     keeps_requests: bool,
     /// How many deletions there were.
-    deletions: usize,
+    tombstones: usize,
     keys: u64,
 }
 
@@ -307,18 +307,18 @@ impl StoreCheck {
     fn add_line(&mut self, line: OwnedLine) -> Result<(), LineError> {
         let store = &mut self.store;
         match line {
-            Line::Access(access) => store.guard = Guard::new(access),
-            Line::Forgotten(forgotten) => store.deletions.begin(forgotten),
-            Line::Deletion(key, revision) => {
-                store.deletions.remember(&key, revision);
-                self.deletions += 1;
+            Line::Access(access) => store.auth = AuthState::new(access),
+            Line::CompactedThrough(compacted_through) => store.tombstones.begin(compacted_through),
+            Line::Tombstone(key, revision) => {
+                store.tombstones.insert(&key, revision);
+                self.tombstones += 1;
             }
             Line::LeaseClock(clock_ms) => store.leases.set_clock(clock_ms),
             Line::Lease(id, lease) => store.leases.put(id, lease),
-            Line::ForgottenRequests(user, through) => store.requests.set_forgotten(user, through),
-            Line::Request(done) => {
+            Line::ExpiredRequests(user, through) => store.requests.set_expired_through(user, through),
+            Line::Request(record) => {
                 let requests = &mut store.requests;
-                let is_new = if self.keeps_requests { requests.add(done) } else { requests.tally(&done) };
+                let is_new = if self.keeps_requests { requests.add(record) } else { requests.tally(&record) };
                 let found = store.requests.len();
                 if !is_new || found > MAX_REQUESTS {
                     return Err(LineError::Requests { found });
@@ -347,8 +347,8 @@ impl StoreCheck {
         if let Some(found) = self.newest.filter(|found| *found > revision) {
             return Err(LineError::Revision { found, revision });
         }
-        if self.store.deletions.len() != self.deletions {
-            return Err(LineError::Deletions { found: self.deletions });
+        if self.store.tombstones.len() != self.tombstones {
+            return Err(LineError::Tombstones { found: self.tombstones });
         }
         Ok(Store { revision, ..self.store })
     }

@@ -10,31 +10,31 @@ use twox_hash::XxHash3_128;
 
 use super::Store;
 use crate::access::owner_id;
-use crate::command::{Command, Signer};
+use crate::auth_state::AuthState;
+use crate::command::{Command, UserRef};
 use crate::effect::{Effect, KeyValue, OpEffect, Outcome, Page, Refusal, TxnEffect, VersionedValue};
-use crate::guard::Guard;
 use crate::lease::{Attachment, Lease};
 use crate::selection::{KeyRange, Revisions, Selection, Sort};
-use crate::state_hash::{deletion_hash, forgotten_hash, lease_hash, pair_hash, state_hash};
+use crate::state_hash::{compacted_through_hash, lease_hash, pair_hash, state_hash, tombstone_hash};
 use crate::txn::{Compare, CompareTarget, Op, Operand, Ordering, Txn};
 
 impl Store {
     /// The hash, computed anew from what the store lists.
-    pub(crate) fn hash_anew(&self) -> u128 {
+    pub(crate) fn recompute_hash(&self) -> u128 {
         let pairs = self.range(&KeyRange::default()).map(|(key, stored)| pair_hash(key, stored));
-        let deletions = self.deletions.range_from(Bound::Unbounded);
-        let deletions = deletions.map(|(key, revision)| deletion_hash(key, revision));
+        let tombstones = self.tombstones.range_from(Bound::Unbounded);
+        let tombstones = tombstones.map(|(key, revision)| tombstone_hash(key, revision));
         let leases = self.leases_after(LeaseId::NONE).map(|(id, lease)| lease_hash(id, lease));
         let requests = self.requests.lines().map(|line| XxHash3_128::oneshot(&line));
-        let guard = self.guard.line().map(|access| {
+        let auth = self.auth.line().map(|access| {
             XxHash3_128::oneshot(
                 format!("{{\"access\":{}}}\n", serde_json::to_string(access).unwrap()).as_bytes(),
             )
         });
         let clock = Some(self.lease_clock_ms()).filter(|ms| *ms > 0);
         let clock = clock.map(|ms| XxHash3_128::oneshot(format!("{{\"lease_clock_ms\":{ms}}}\n").as_bytes()));
-        let hashes = pairs.chain(guard).chain(deletions).chain(clock).chain(leases).chain(requests);
-        let hashes = hashes.chain(self.forgotten().map(forgotten_hash));
+        let hashes = pairs.chain(auth).chain(tombstones).chain(clock).chain(leases).chain(requests);
+        let hashes = hashes.chain(self.compacted_through().map(compacted_through_hash));
         state_hash(hashes.fold(0, u128::wrapping_add), self.revision())
     }
 
@@ -60,7 +60,7 @@ pub(crate) struct Model {
     lease_clock_ms: u64,
     /// Each with its user and id.
     requests: BTreeMap<(Option<String>, String), (Command, Outcome)>,
-    guard: Guard,
+    auth: AuthState,
     commands: u64,
     changes: u64,
     /// The present command has changed something.
@@ -70,26 +70,26 @@ pub(crate) struct Model {
 impl Model {
     pub(crate) fn run(&mut self, command: &Command) -> Outcome {
         self.commands += 1;
-        let (signer, command) = command.by();
-        let user = signer.map(Signer::user);
-        let (once, plain) = match command {
-            Command::Once(once, command) => (Some(once), &**command),
+        let (user_ref, command) = command.split_user();
+        let user = user_ref.map(UserRef::user);
+        let (request_id, plain) = match command {
+            Command::Idempotent(request_id, command) => (Some(request_id), &**command),
             command => (None, command),
         };
-        if let Some(refusal) = self.forbids(signer, plain) {
+        if let Some(refusal) = self.auth_refusal(user_ref, plain) {
             return Outcome { revision: Revision::new(1 + self.changes), effect: Effect::Refused(refusal) };
         }
-        let Some(once) = once else { return self.run_within_quota(user, plain) };
+        let Some(request_id) = request_id else { return self.run_within_quota(user, plain) };
         let owner = user.map(str::to_owned);
-        let key = (owner, once.id.clone());
+        let key = (owner, request_id.id.clone());
         // Whoever had a user has none while rights are not checked, and the other way round.
-        let users = &self.guard.access().users;
+        let users = &self.auth.access().users;
         let is_same = |(known, id): &(Option<String>, String)| {
             let is_other = match known {
                 None => user.is_some(),
                 Some(known) => user.is_none() && users.contains_key(known),
             };
-            is_other && *id == once.id
+            is_other && *id == request_id.id
         };
         let mut same = self.requests.iter().filter(|(key, (first, _))| is_same(key) && first == plain);
         if let Some((first, outcome)) = self.requests.get(&key).or_else(|| same.next().map(|(_, done)| done))
@@ -108,7 +108,7 @@ impl Model {
             Effect::Set { .. } => Effect::Set { prev: None },
             Effect::Deleted { prev: Some(_) } => Effect::Deleted { prev: Some(VersionedValue::default()) },
             effect if effect.is_too_long() => {
-                Effect::Refused(Refusal::TooOld { forgotten: outcome.revision })
+                Effect::Refused(Refusal::TooOld { expired_through: outcome.revision })
             }
             effect => effect.clone(),
         };
@@ -120,13 +120,14 @@ impl Model {
     fn run_within_quota(&mut self, user: Option<&str>, command: &Command) -> Outcome {
         let before = self.clone();
         let outcome = self.run_one(user, command);
-        let access = before.guard.access();
+        let access = before.auth.access();
         let roles = user.and_then(|user| access.users.get(user)).filter(|_| access.enabled);
         for name in roles.into_iter().flat_map(|user| &user.roles) {
             let role = &access.roles[name];
             let held = |model: &Self| {
-                let may_write =
-                    |key: &Bytes| role.keys.iter().any(|right| right.write && key.starts_with(&right.prefix));
+                let may_write = |key: &Bytes| {
+                    role.keys.iter().any(|permission| permission.write && key.starts_with(&permission.prefix))
+                };
                 let pairs: Vec<_> = model.map.iter().filter(|(key, _)| may_write(key)).collect();
                 let bytes = pairs.iter().map(|(key, stored)| key.len() + stored.value.len()).sum::<usize>();
                 let owners: Vec<_> = access
@@ -140,10 +141,11 @@ impl Model {
             };
             let quota = [role.quota.keys, role.quota.bytes, role.quota.leases];
             let parts = held(self).into_iter().zip(held(&before)).zip(quota).zip(["keys", "bytes", "leases"]);
-            for (((now, then), most), what) in parts {
-                if most > 0 && now as u64 > most && now > then {
+            for (((now, then), limit), resource) in parts {
+                if limit > 0 && now as u64 > limit && now > then {
                     *self = before.clone();
-                    let refusal = Refusal::OverQuota { role: name.clone(), what: what.to_owned(), most };
+                    let refusal =
+                        Refusal::OverQuota { role: name.clone(), resource: resource.to_owned(), limit };
                     let revision = Revision::new(1 + self.changes);
                     return Outcome { revision, effect: Effect::Refused(refusal) };
                 }
@@ -170,7 +172,7 @@ impl Model {
                 Some(refusal) => Effect::Refused(refusal),
                 None => Effect::Txn(self.run_txn(txn, &before)),
             },
-            Command::Forget { .. } => Effect::Noted,
+            Command::CompactTombstones { .. } => Effect::Noted,
             Command::Bump { revision } => {
                 self.changes = self.changes.max(revision.get() - 1);
                 Effect::Noted
@@ -180,7 +182,7 @@ impl Model {
             }
             &Command::Grant { lease, ttl_ms, ref label } => {
                 let granted = LogIndex::new(self.commands);
-                let owner = if self.guard.access().enabled { user.map_or(0, owner_id) } else { 0 };
+                let owner = if self.auth.access().enabled { user.map_or(0, owner_id) } else { 0 };
                 let label = label.clone().map(Arc::new);
                 self.leases.insert(
                     lease,
@@ -210,47 +212,48 @@ impl Model {
                 }
                 Effect::Noted
             }
-            Command::Access(change) => match self.guard.changed(change) {
-                Ok(guard) => {
-                    self.guard = guard;
+            Command::Access(change) => match self.auth.changed(change) {
+                Ok(auth) => {
+                    self.auth = auth;
                     Effect::Noted
                 }
                 Err(refusal) => Effect::Refused(refusal),
             },
-            Command::By(..) | Command::Once(..) => unreachable!("it was unwrapped"),
+            Command::Authenticated(..) | Command::Idempotent(..) => unreachable!("it was unwrapped"),
         };
         self.changes += u64::from(std::mem::take(&mut self.is_changed));
         Outcome { revision: Revision::new(1 + self.changes), effect }
     }
 
     /// Why a user may not run a command, if there is a reason.
-    fn forbids(&self, signer: Option<&Signer>, command: &Command) -> Option<Refusal> {
-        let access = self.guard.access();
+    fn auth_refusal(&self, user_ref: Option<&UserRef>, command: &Command) -> Option<Refusal> {
+        let access = self.auth.access();
         let is_own = matches!(
             command,
-            Command::Forget { .. }
+            Command::CompactTombstones { .. }
                 | Command::Bump { .. }
                 | Command::Checkpoint(_)
                 | Command::Revoke { granted: Some(_), .. }
         );
-        if !access.enabled || is_own && signer.is_none() {
+        if !access.enabled || is_own && user_ref.is_none() {
             return None;
         }
-        let name = signer.map_or("", Signer::user);
-        let Some(user) = access.users.get(name) else { return Some(Refusal::Nobody) };
-        if let Some(Signer::Token { token, .. }) = signer
+        let name = user_ref.map_or("", UserRef::user);
+        let Some(user) = access.users.get(name) else { return Some(Refusal::Unauthenticated) };
+        if let Some(UserRef::Token { token, .. }) = user_ref
             && !user.tokens.keys().any(|sha256| sha256.starts_with(token))
         {
-            return Some(Refusal::Nobody);
+            return Some(Refusal::Unauthenticated);
         }
         let roles: Vec<_> = user.roles.iter().filter_map(|role| access.roles.get(role)).collect();
         let keys: Vec<_> = roles.iter().flat_map(|role| &role.keys).collect();
         // A range that is not covered begins to be so at its start, or where a right ends.
         let may = |range: &KeyRange, is_write: bool| {
-            let granted = || keys.iter().filter(|right| if is_write { right.write } else { right.read });
-            let ends = granted().filter_map(|right| KeyRange::prefix(&right.prefix).end);
-            let mut places = ends.chain([range.start.clone()]).filter(|place| range.contains(place));
-            places.all(|place| granted().any(|right| place.starts_with(&right.prefix)))
+            let granted =
+                || keys.iter().filter(|permission| if is_write { permission.write } else { permission.read });
+            let ends = granted().filter_map(|permission| KeyRange::prefix(&permission.prefix).end);
+            let mut bounds = ends.chain([range.start.clone()]).filter(|bound| range.contains(bound));
+            bounds.all(|bound| granted().any(|permission| bound.starts_with(&permission.prefix)))
         };
         let mut needs = Vec::new();
         let is_allowed = match command {
@@ -259,8 +262,8 @@ impl Model {
                 needed(txn, &mut needs);
                 needs.iter().all(|(range, need)| match need {
                     Need::Write => may(range, true),
-                    Need::Know if may(range, true) => true,
-                    Need::Know | Need::Read => may(range, false),
+                    Need::Metadata if may(range, true) => true,
+                    Need::Metadata | Need::Read => may(range, false),
                 })
             }
             Command::Revoke { lease, .. } if self.is_gone(Some(name), *lease) => {
@@ -271,22 +274,22 @@ impl Model {
                 attached.into_iter().all(|(key, _)| may(&KeyRange::only(key), true))
             }
             Command::Grant { .. } => {
-                let writes = keys.iter().any(|right| right.write);
+                let writes = keys.iter().any(|permission| permission.write);
                 writes || roles.iter().any(|role| role.operator || role.lease)
             }
             Command::Access(_) => roles.iter().any(|role| role.operator),
-            Command::Forget { .. }
+            Command::CompactTombstones { .. }
             | Command::Bump { .. }
             | Command::Checkpoint(_)
-            | Command::Once(..)
-            | Command::By(..) => false,
+            | Command::Idempotent(..)
+            | Command::Authenticated(..) => false,
         };
         (!is_allowed).then_some(Refusal::Forbidden)
     }
 
     /// Whether there is no such lease, as far as this user may know.
     fn is_gone(&self, user: Option<&str>, lease: LeaseId) -> bool {
-        let access = self.guard.access();
+        let access = self.auth.access();
         let is_operator = |user: &str| {
             let roles = access.users.get(user).map(|user| &user.roles);
             roles.into_iter().flatten().any(|role| access.roles[role].operator)
@@ -298,13 +301,17 @@ impl Model {
 
     /// Whether a user may attach keys to a lease that is there for them.
     fn may_attach(&self, user: Option<&str>, lease: LeaseId) -> bool {
-        let access = self.guard.access();
+        let access = self.auth.access();
         let first = self.map.iter().find(|(_, stored)| stored.lease == lease);
         let (Some(user), Some((first, _))) = (user, first) else { return true };
         let mut roles = access.users.get(user).into_iter().flat_map(|user| &user.roles);
         let may = |role: &String| {
             let role = &access.roles[role];
-            role.operator || role.keys.iter().any(|right| right.write && first.starts_with(&right.prefix))
+            role.operator
+                || role
+                    .keys
+                    .iter()
+                    .any(|permission| permission.write && first.starts_with(&permission.prefix))
         };
         !access.enabled || self.leases[&lease].owner != 0 || roles.any(may)
     }
@@ -332,7 +339,7 @@ impl Model {
     }
 
     /// Checks that a store has the same leases, with the same keys.
-    pub(crate) fn has_the_leases_of(&self, store: &Store) -> bool {
+    pub(crate) fn has_same_leases_as(&self, store: &Store) -> bool {
         let leases = store.leases_after(LeaseId::NONE);
         let keys =
             |id| self.map.iter().filter(move |(_, stored)| stored.lease == id).map(|(key, _)| &key[..]);
@@ -347,21 +354,21 @@ impl Model {
         let effects = operations.iter().map(|operation| match operation {
             Op::Set { key, value, lease, prev_kv } => {
                 let prev = self.set(key, value.as_ref(), *lease).filter(|_| *prev_kv);
-                OpEffect::Set { prev: prev.map(|prev| prev.of(key)) }
+                OpEffect::Set { prev: prev.map(|prev| prev.with_key(key)) }
             }
             Op::Delete { key, prev_kv } => {
                 let prev = self.delete(key);
                 let existed = prev.is_some();
-                OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.of(key)) }
+                OpEffect::Deleted { existed, prev: prev.filter(|_| *prev_kv).map(|prev| prev.with_key(key)) }
             }
             Op::DeleteRange { range, prev_kv } => {
                 let gone: Vec<_> = self.map.extract_if(.., |key, _| is_in(key, range)).collect();
                 self.is_changed |= !gone.is_empty();
                 let prev = gone.iter().filter(|_| *prev_kv);
-                let prev = prev.map(|(key, stored)| stored.clone().of(key));
+                let prev = prev.map(|(key, stored)| stored.clone().with_key(key));
                 OpEffect::RangeDeleted { deleted: gone.len() as u64, prev: prev.collect() }
             }
-            Op::Get { key } => OpEffect::Got(self.map.get(key).map(|stored| stored.clone().of(key))),
+            Op::Get { key } => OpEffect::Got(self.map.get(key).map(|stored| stored.clone().with_key(key))),
             Op::List(selection) => OpEffect::Listed(self.page(selection)),
             Op::Txn(inner) => OpEffect::Txn(self.run_txn(inner, before)),
         });
@@ -406,7 +413,8 @@ impl Model {
         if found.is_empty() {
             found.push(None);
         }
-        let number = |stored: Option<&VersionedValue>, of: fn(&VersionedValue) -> u64| stored.map_or(0, of);
+        let number =
+            |stored: Option<&VersionedValue>, field: fn(&VersionedValue) -> u64| stored.map_or(0, field);
         found.into_iter().all(|stored| {
             let order = match &compare.operand {
                 Operand::Value(value) => stored.map(|stored| stored.value.cmp(value)),
@@ -466,7 +474,7 @@ impl Model {
         if selection.count_only {
             return Page { count: Some(listed.len() as u64), ..Page::default() };
         }
-        let place = |KeyValue { key, stored }: &KeyValue| {
+        let sort_key = |KeyValue { key, stored }: &KeyValue| {
             let number = match selection.sort {
                 Sort::Key => 0,
                 Sort::Version => stored.version,
@@ -476,7 +484,7 @@ impl Model {
             (number, key.clone())
         };
         listed.sort_by(|one, other| {
-            let order = place(one).cmp(&place(other));
+            let order = sort_key(one).cmp(&sort_key(other));
             if selection.reverse { order.reverse() } else { order }
         });
         if selection.keys_only {
@@ -504,7 +512,7 @@ enum Need {
     Read,
     Write,
     /// It looks at everything but the value of a key.
-    Know,
+    Metadata,
 }
 
 /// The ranges that a transaction may read or write.
@@ -513,7 +521,7 @@ fn needed(txn: &Txn, needs: &mut Vec<(KeyRange, Need)>) {
         CompareTarget::Key(key) if matches!(compare.operand, Operand::Value(_)) => {
             (KeyRange::only(key), Need::Read)
         }
-        CompareTarget::Key(key) => (KeyRange::only(key), Need::Know),
+        CompareTarget::Key(key) => (KeyRange::only(key), Need::Metadata),
         CompareTarget::Prefix(prefix) => (KeyRange::prefix(prefix), Need::Read),
     }));
     for operation in txn.success.iter().chain(&txn.failure) {
@@ -526,7 +534,10 @@ fn needed(txn: &Txn, needs: &mut Vec<(KeyRange, Need)>) {
             Op::List(selection) => {
                 let is_key = selection.range == KeyRange::only(&selection.range.start);
                 let hides = selection.keys_only || selection.count_only;
-                needs.push((selection.range.clone(), if is_key && hides { Need::Know } else { Need::Read }));
+                needs.push((
+                    selection.range.clone(),
+                    if is_key && hides { Need::Metadata } else { Need::Read },
+                ));
                 continue;
             }
             Op::Txn(inner) => {

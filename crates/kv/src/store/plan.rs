@@ -27,7 +27,7 @@ pub(super) struct Plan<'t> {
 
 impl<'t> Plan<'t> {
     /// Nothing yet, for this user.
-    pub(super) fn by(user: Option<&'t str>) -> Self {
+    pub(super) fn new(user: Option<&'t str>) -> Self {
         Self { user, ..Self::default() }
     }
 
@@ -39,7 +39,7 @@ impl<'t> Plan<'t> {
     }
 
     /// Adds a pair to those that are returned.
-    fn give(&mut self, key: &[u8], value_bytes: usize) {
+    fn add_returned(&mut self, key: &[u8], value_bytes: usize) {
         self.returned.0 += 1;
         self.returned.1 += key.len() + value_bytes;
     }
@@ -62,12 +62,12 @@ impl Store {
                 let written = plan.written.iter().rev().find(|(written, _)| *written == key);
                 let stored = || self.get(key).map_or(0, |stored| stored.value.len());
                 let value_bytes = written.map_or_else(stored, |(_, value_bytes)| *value_bytes);
-                plan.give(key, value_bytes);
+                plan.add_returned(key, value_bytes);
             }
             match operation {
                 Op::Txn(inner) => self.plan(inner, plan),
                 Op::Set { key, value, lease, .. } => {
-                    if let Some(refusal) = self.refuses(plan.user, key, value.as_ref(), *lease) {
+                    if let Some(refusal) = self.set_refusal(plan.user, key, value.as_ref(), *lease) {
                         plan.refusal.get_or_insert(refusal);
                     }
                     let stored = || self.get(key).map_or(0, |stored| stored.value.len());
@@ -78,7 +78,7 @@ impl Store {
                     let keys = self.count_in(range).min(MAX_TOUCHED_KEYS + 1 - plan.touched_keys);
                     plan.touched_keys += keys;
                     for (key, stored) in self.range(range).take(if *prev_kv { keys } else { 0 }) {
-                        plan.give(key, stored.value.len());
+                        plan.add_returned(key, stored.value.len());
                     }
                 }
                 Op::List(selection) if selection.is_search() => {
@@ -91,7 +91,7 @@ impl Store {
     }
 
     /// Why this cannot be set, if there is a reason.
-    fn refuses(
+    fn set_refusal(
         &self,
         user: Option<&str>,
         key: &Bytes,

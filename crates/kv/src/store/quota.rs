@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::Store;
 use crate::access::Resources;
+use crate::auth_state::Quota;
 use crate::effect::Refusal;
-use crate::guard::Quota;
 use crate::ordered_map::Usage;
 use crate::selection::{KeyRange, contains, joined};
 use crate::txn::{Op, Txn};
@@ -36,13 +36,13 @@ impl Quota {
 
     /// What would be exceeded, with its quota. Adds to `work` what it has looked at.
     fn exceeded(&self, store: &Store, growth: &Growth<'_>, work: &mut usize) -> Option<(&'static str, u64)> {
-        let Self { most, writable, owners } = self;
+        let Self { limit, writable, owners } = self;
         if growth.leases > 0 {
-            *work += if most.leases > 0 { owners.len() } else { 0 };
-            let is_exceeded = most.leases > 0 && self.leases(store) + growth.leases > most.leases;
-            return is_exceeded.then_some(("leases", most.leases));
+            *work += if limit.leases > 0 { owners.len() } else { 0 };
+            let is_exceeded = limit.leases > 0 && self.leases(store) + growth.leases > limit.leases;
+            return is_exceeded.then_some(("leases", limit.leases));
         }
-        if most.keys == 0 && most.bytes == 0 {
+        if limit.keys == 0 && limit.bytes == 0 {
             return None;
         }
         let (added, removed) = growth.within(writable, store, work);
@@ -52,11 +52,11 @@ impl Quota {
         *work += writable.len();
         let used = self.usage(store);
         let is_exceeded =
-            |most, used, added, removed| most > 0 && added > removed && used + added - removed > most;
-        if is_exceeded(most.keys, used.keys, added.keys, removed.keys) {
-            Some(("keys", most.keys))
-        } else if is_exceeded(most.bytes, used.bytes, added.bytes, removed.bytes) {
-            Some(("bytes", most.bytes))
+            |limit, used, added, removed| limit > 0 && added > removed && used + added - removed > limit;
+        if is_exceeded(limit.keys, used.keys, added.keys, removed.keys) {
+            Some(("keys", limit.keys))
+        } else if is_exceeded(limit.bytes, used.bytes, added.bytes, removed.bytes) {
+            Some(("bytes", limit.bytes))
         } else {
             None
         }
@@ -65,17 +65,17 @@ impl Quota {
 
 impl<'c> Growth<'c> {
     /// A new lease.
-    pub(super) fn of_lease() -> Self {
+    pub(super) fn for_lease() -> Self {
         Self { leases: 1, ..Self::default() }
     }
 
     /// A key that gets a value of so many bytes.
-    pub(super) fn of_set(key: &'c Bytes, value_bytes: usize) -> Self {
+    pub(super) fn for_set(key: &'c Bytes, value_bytes: usize) -> Self {
         Self { keys: BTreeMap::from([(key, Some(value_bytes))]), ..Self::default() }
     }
 
     /// A transaction. `decisions`: whether it succeeds, and each one inside it that runs, in their order.
-    pub(super) fn of_txn(txn: &'c Txn, decisions: &[bool], store: &Store) -> Self {
+    pub(super) fn for_txn(txn: &'c Txn, decisions: &[bool], store: &Store) -> Self {
         let mut growth = Self::default();
         growth.add(txn, &mut decisions.iter().copied(), store);
         growth.removed = joined(growth.removed);
@@ -112,10 +112,10 @@ impl<'c> Growth<'c> {
         let (mut added, mut removed) = (Usage::default(), Usage::default());
         for (key, value_bytes) in self.keys.iter().filter(|(key, _)| contains(ranges, key)) {
             if let Some(value_bytes) = value_bytes {
-                added = added + Usage::of(key, *value_bytes);
+                added = added + Usage::for_pair(key, *value_bytes);
             }
             if let Some(stored) = store.get(key).filter(|_| !contains(&self.removed, key)) {
-                removed = removed + Usage::of(key, stored.value.len());
+                removed = removed + Usage::for_pair(key, stored.value.len());
             }
         }
         for range in &self.removed {
@@ -135,7 +135,7 @@ impl<'c> Growth<'c> {
 impl Store {
     /// What there is of what a role has a quota of, but for watches. All 0 if it has none.
     pub fn resources_of(&self, role: &str) -> Resources {
-        let Some(quota) = self.guard.quota(role) else { return Resources::default() };
+        let Some(quota) = self.auth.quota(role) else { return Resources::default() };
         let Usage { keys, bytes } = quota.usage(self);
         Resources { keys, bytes, leases: quota.leases(self), watches: 0 }
     }
@@ -146,17 +146,19 @@ impl Store {
         user: Option<&str>,
         growth: impl FnOnce() -> Growth<'c>,
     ) -> (Option<Refusal>, usize) {
-        let roles =
-            user.zip(self.guard()).and_then(|(user, access)| access.users.get(user)).map(|user| &user.roles);
-        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, self.guard.quota(role)?)));
+        let roles = user
+            .zip(self.enabled_access())
+            .and_then(|(user, access)| access.users.get(user))
+            .map(|user| &user.roles);
+        let quotas = roles.into_iter().flatten().filter_map(|role| Some((role, self.auth.quota(role)?)));
         let mut quotas = quotas.peekable();
         if quotas.peek().is_none() {
             return (None, 0);
         }
         let (growth, mut work) = (growth(), 0);
         let refusal = quotas.find_map(|(role, quota)| {
-            let (what, most) = quota.exceeded(self, &growth, &mut work)?;
-            Some(Refusal::OverQuota { role: role.clone(), what: what.to_owned(), most })
+            let (resource, limit) = quota.exceeded(self, &growth, &mut work)?;
+            Some(Refusal::OverQuota { role: role.clone(), resource: resource.to_owned(), limit })
         });
         (refusal, work)
     }

@@ -70,7 +70,7 @@ impl Store {
         if selection.count_only {
             return Page { count: Some(found().count() as u64), ..Page::default() };
         }
-        let place: fn(&VersionedValue) -> u64 = match selection.sort {
+        let sort_key: fn(&VersionedValue) -> u64 = match selection.sort {
             Sort::Key if selection.reverse => {
                 return selection.page(self.range_reversed(&selection.range).filter(is_selected));
             }
@@ -81,7 +81,7 @@ impl Store {
         };
         let mut found: Vec<_> = found().collect();
         // Stable: equal ones stay in the order of their keys.
-        found.sort_by_key(|(_, stored)| place(stored));
+        found.sort_by_key(|(_, stored)| sort_key(stored));
         if selection.reverse {
             found.reverse();
         }

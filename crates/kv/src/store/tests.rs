@@ -96,7 +96,7 @@ fn a_delete_takes_a_revision_only_if_there_was_a_key() {
 }
 
 #[test]
-fn a_condition_that_fails_changes_nothing_and_tells_the_revision_found() {
+fn a_failed_condition_changes_nothing_and_returns_the_revision_found() {
     let mut store = store_of(&["a"]);
     let before = store.state_hash();
     let failed = |found| Outcome {
@@ -214,7 +214,7 @@ fn a_clone_stays_as_it_is() {
     assert_eq!(clone.get(b"a"), Some(&versioned("0123456789", 2, 2, 1)));
     assert_eq!(keys_of(&clone.list(b"", b"", 10, 1000, false)), ["a", "b"]);
     assert_eq!((clone.state_hash(), clone.applied()), (hash, LogIndex::new(2)));
-    assert_eq!(clone.hash_anew(), hash);
+    assert_eq!(clone.recompute_hash(), hash);
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn what_is_stored_keeps_no_larger_buffer_alive() {
 }
 
 #[test]
-fn the_hash_tells_states_apart() {
+fn different_states_have_different_hashes() {
     let base = store_of(&["a", "b"]).state_hash();
     assert_ne!(store_of(&["b", "a"]).state_hash(), base, "other revisions");
     assert_ne!(store_of(&["a", "b", "b"]).state_hash(), base, "another version");
@@ -255,7 +255,7 @@ fn the_hash_depends_on_the_state_not_on_the_entries_that_made_it() {
 
 /// Nodes of different versions compare their hashes: this value must never change.
 #[test]
-fn the_hash_is_the_same_for_ever() {
+fn the_hash_is_stable_across_versions() {
     assert_eq!(format!("{:032x}", store_of(&["a", "b"]).state_hash()), "1f5469a413a08d4dab82cbfcf044b79b");
 }
 
@@ -269,14 +269,14 @@ proptest! {
         max_bytes in 0..100_usize,
     ) {
         let mut store = Store::new();
-        store.remember_deletions();
+        store.enable_tombstones();
         let mut model = Model::default();
         for command in &history {
             prop_assert_eq!(store.run(command), model.run(command));
             let all = store.list(b"", b"", u32::MAX, usize::MAX, false);
             prop_assert_eq!(all, model.list(b"", b"", u32::MAX, usize::MAX));
-            prop_assert_eq!(store.state_hash(), store.hash_anew(), "the running hash matches the map");
-            prop_assert!(model.has_the_leases_of(&store));
+            prop_assert_eq!(store.state_hash(), store.recompute_hash(), "the running hash matches the map");
+            prop_assert!(model.has_same_leases_as(&store));
         }
         prop_assert_eq!(store.len(), model.len());
         let (prefix, after) = (prefix.as_bytes(), after.as_bytes());
@@ -296,7 +296,7 @@ proptest! {
         let mut plain = Store::new();
         let mut cloned = Store::new();
         let mut decoded = Store::new();
-        [&mut plain, &mut cloned, &mut decoded].into_iter().for_each(Store::remember_deletions);
+        [&mut plain, &mut cloned, &mut decoded].into_iter().for_each(Store::enable_tombstones);
         let mut kept = None;
         for (at, command) in history.iter().enumerate() {
             if at == clone_at {
@@ -328,7 +328,10 @@ fn a_raised_revision_leaves_a_gap_that_no_condition_and_no_watch_fits() {
     };
     store.apply_command(LogIndex::new(1), &set(None));
     store.apply_command(LogIndex::new(2), &Command::Bump { revision: Revision::new(1000) });
-    assert_eq!((store.revision(), store.forgotten()), (Revision::new(1000), Some(Revision::new(1000))));
+    assert_eq!(
+        (store.revision(), store.compacted_through()),
+        (Revision::new(1000), Some(Revision::new(1000)))
+    );
     assert_eq!(
         store.get(b"k").map(|stored| stored.mod_revision),
         Some(Revision::new(2)),

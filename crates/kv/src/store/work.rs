@@ -32,7 +32,7 @@ impl Txn {
     }
 
     /// How much work it may be, in keys, without a look at the store.
-    pub fn most_work(&self) -> usize {
+    pub fn max_work(&self) -> usize {
         let compared = |compare: &Compare| match compare.keys {
             CompareTarget::Key(_) => 1,
             CompareTarget::Prefix(_) => MAX_TOUCHED_KEYS,
@@ -45,7 +45,7 @@ impl Txn {
             Op::Set { value: None, .. } | Op::Get { .. } => LONG_VALUE_WORK,
             Op::Set { prev_kv: true, .. } | Op::Delete { prev_kv: true, .. } => LONG_VALUE_WORK,
             Op::Set { .. } | Op::Delete { .. } => 1,
-            Op::Txn(txn) => txn.most_work(),
+            Op::Txn(txn) => txn.max_work(),
         };
         self.compare.iter().map(compared).sum::<usize>() + self.operations().map(done).sum::<usize>()
     }
@@ -62,22 +62,22 @@ impl Store {
         let mut touched = 1;
         if !payload.starts_with(DELETE_START) {
             let Ok(command) = Command::decode(payload) else { return false };
-            let command = command.by().1;
-            let command = if let Command::Once(_, command) = command { command } else { command };
-            touched = self.touches(command, keys + 1);
+            let command = command.split_user().1;
+            let command = if let Command::Idempotent(_, command) = command { command } else { command };
+            touched = self.count_command_keys(command, keys + 1);
             if matches!(command, Command::Txn(txn) if !txn.may_delete()) {
                 return touched > keys;
             }
         }
-        touched > keys || self.deletions.count_due(touched, keys + 1) > keys
+        touched > keys || self.tombstones.count_due(touched, keys + 1) > keys
     }
 
-    /// How many keys a command may concern: at least `most`, if it is more.
-    fn touches(&self, command: &Command, most: usize) -> usize {
+    /// How many keys a command may concern: at least `max_keys`, if it is more.
+    fn count_command_keys(&self, command: &Command, max_keys: usize) -> usize {
         match command {
-            Command::Forget { through } => self.deletions.count_until(*through, most),
+            Command::CompactTombstones { through } => self.tombstones.count_until(*through, max_keys),
             Command::Revoke { lease, .. } => self.leases.count_keys(*lease),
-            Command::Txn(txn) => self.touches_by(txn, most),
+            Command::Txn(txn) => self.count_txn_keys(txn, max_keys),
             // Any command on a single key but SET and DELETE, which are not decoded: it may hash the value again.
             command => {
                 let stored = command.single_key().and_then(|key| self.get(key));
@@ -87,25 +87,25 @@ impl Store {
     }
 
     /// The same for a transaction, whichever comparisons hold: to find that out may be the longest part of it.
-    pub fn touches_by(&self, txn: &Txn, most: usize) -> usize {
-        let count = |range: &KeyRange, most: usize| self.count_in(range).min(most);
+    pub fn count_txn_keys(&self, txn: &Txn, max_keys: usize) -> usize {
+        let count = |range: &KeyRange, max_keys: usize| self.count_in(range).min(max_keys);
         let mut touched = 0;
         for compare in &txn.compare {
             // To compare long values costs more than to pass over a key.
             let weight = 1 + compare.size_bytes() / COMPARED_BYTES;
             let keys = match &compare.keys {
                 CompareTarget::Key(_) => 1,
-                CompareTarget::Prefix(prefix) => count(&KeyRange::prefix(prefix), most / weight + 1),
+                CompareTarget::Prefix(prefix) => count(&KeyRange::prefix(prefix), max_keys / weight + 1),
             };
             touched += weight * keys;
-            if touched >= most {
+            if touched >= max_keys {
                 return touched;
             }
         }
         for operation in txn.success.iter().chain(&txn.failure) {
             touched += match operation {
-                Op::DeleteRange { range, .. } => count(range, most),
-                Op::List(selection) if selection.is_search() => count(&selection.range, most),
+                Op::DeleteRange { range, .. } => count(range, max_keys),
+                Op::List(selection) if selection.is_search() => count(&selection.range, max_keys),
                 Op::List(selection) => count(&selection.range, selection.limit as usize + 1),
                 Op::Set { key, value, .. } => {
                     let kept = || self.get(key).map_or(0, |stored| stored.value.len());
@@ -114,9 +114,9 @@ impl Store {
                 Op::Delete { key, .. } | Op::Get { key } => {
                     1 + self.get(key).map_or(0, |stored| stored.value.len()) / HASHED_BYTES
                 }
-                Op::Txn(inner) => self.touches_by(inner, most),
+                Op::Txn(inner) => self.count_txn_keys(inner, max_keys),
             };
-            if touched >= most {
+            if touched >= max_keys {
                 return touched;
             }
         }

@@ -59,7 +59,7 @@ fn all_changes_have_one_revision_and_later_operations_see_earlier_ones() {
     let stored = |value: &str, modified, version| {
         let (create_revision, mod_revision) = (Revision::new(2), Revision::new(modified));
         VersionedValue { value: bytes(value), create_revision, mod_revision, version, lease: LeaseId::NONE }
-            .of(&bytes("a"))
+            .with_key(&bytes("a"))
     };
     let effects = vec![
         OpEffect::Got(Some(stored("1", 2, 1))),
@@ -181,7 +181,7 @@ fn a_transaction_that_would_remove_too_many_keys_changes_nothing() {
 fn pitfall_79_a_transaction_that_would_return_too_much_changes_nothing() {
     let mut store = store();
     let half = "x".repeat(MAX_RETURNED_BYTES / 2);
-    let of = |keys: &[&str], op: fn(&str) -> Op| Txn {
+    let txn_over = |keys: &[&str], op: fn(&str) -> Op| Txn {
         success: keys.iter().map(|key| op(key)).collect(),
         ..Txn::default()
     };
@@ -190,34 +190,34 @@ fn pitfall_79_a_transaction_that_would_return_too_much_changes_nothing() {
     let before = store.state_hash();
     let range = |prev_kv| Op::DeleteRange { range: KeyRange::prefix(&bytes("n/")), prev_kv };
     for too_much in [
-        of(&both, |key| Op::Delete { key: bytes(key), prev_kv: true }),
-        of(&both, |key| set_returning_prev(key, "")),
+        txn_over(&both, |key| Op::Delete { key: bytes(key), prev_kv: true }),
+        txn_over(&both, |key| set_returning_prev(key, "")),
         Txn { success: vec![range(true)], ..Txn::default() },
         Txn { success: vec![set("a", &half), get("a"), get("n/1")], ..Txn::default() },
     ] {
         assert_eq!(run(&mut store, too_much).effect, Effect::Refused(Refusal::TooLarge));
         assert_eq!(store.state_hash(), before);
     }
-    assert_eq!(store.read(None, &of(&both, get)), Effect::Refused(Refusal::TooLarge));
-    assert!(matches!(store.read(None, &of(&both[..1], get)), Effect::Txn(_)));
+    assert_eq!(store.read(None, &txn_over(&both, get)), Effect::Refused(Refusal::TooLarge));
+    assert!(matches!(store.read(None, &txn_over(&both[..1], get)), Effect::Txn(_)));
     let larger = set("n/1", &half.repeat(3));
     run(&mut store, Txn { success: vec![larger], ..Txn::default() });
     assert!(
-        matches!(store.read(None, &of(&both[..1], get)), Effect::Txn(_)),
+        matches!(store.read(None, &txn_over(&both[..1], get)), Effect::Txn(_)),
         "a value of any size can be read alone"
     );
     assert!(run(&mut store, Txn { success: vec![range(false)], ..Txn::default() }).effect.is_change());
 }
 
 #[test]
-fn room_is_wanted_only_for_what_can_be_returned() {
-    let most = |success: Vec<Op>| Txn { success, ..Txn::default() }.max_returned_bytes(1000);
+fn max_returned_bytes_counts_only_what_can_be_returned() {
+    let max_returned = |success: Vec<Op>| Txn { success, ..Txn::default() }.max_returned_bytes(1000);
     let range = Op::DeleteRange { range: KeyRange::default(), prev_kv: true };
     let list = Op::List(Selection { max_bytes: 70, ..Selection::default() });
-    assert_eq!(most(vec![set("a", "1"), delete("b"), delete_prefix("c")]), 0);
-    assert_eq!(most(vec![get("a"), get("b"), list.clone()]), 3000, "a page has at least one pair");
+    assert_eq!(max_returned(vec![set("a", "1"), delete("b"), delete_prefix("c")]), 0);
+    assert_eq!(max_returned(vec![get("a"), get("b"), list.clone()]), 3000, "a page has at least one pair");
     let inner = Txn { success: vec![range.clone(), list.clone()], ..Txn::default() };
-    assert_eq!(most(vec![range, get("a"), Op::Txn(inner), list]), MAX_RETURNED_BYTES + 2000);
+    assert_eq!(max_returned(vec![range, get("a"), Op::Txn(inner), list]), MAX_RETURNED_BYTES + 2000);
 }
 
 #[test]

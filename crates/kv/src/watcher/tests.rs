@@ -25,7 +25,7 @@ struct Client {
 impl Bench {
     fn new(window_bytes: usize) -> Self {
         let mut store = Store::new();
-        store.remember_deletions();
+        store.enable_tombstones();
         Self { store, window: Window::new(window_bytes, Revision::EMPTY_STORE), all: Vec::new() }
     }
 
@@ -45,17 +45,17 @@ impl Bench {
         self.apply(&Command::Delete { key: Bytes::copy_from_slice(key.as_bytes()), if_mod_revision: None });
     }
 
-    fn forget(&mut self, through: u64) {
-        self.apply(&Command::Forget { through: Revision::new(through) });
+    fn compact(&mut self, through: u64) {
+        self.apply(&Command::CompactTombstones { through: Revision::new(through) });
     }
 
     /// The next news of a watcher, from the window if that reaches back far enough.
-    fn news(&self, watcher: &mut Watcher, max_bytes: usize) -> Option<ChangeBatch> {
+    fn next_batch(&self, watcher: &mut Watcher, max_bytes: usize) -> Option<ChangeBatch> {
         match watcher.read(&self.window, max_bytes) {
-            WindowRead::ChangeBatch(news) => Some(news),
+            WindowRead::ChangeBatch(batch) => Some(batch),
             WindowRead::Nothing | WindowRead::Early(_) => None,
             WindowRead::Behind => watcher.catch_up(&self.store, max_bytes),
-            WindowRead::Unfinished => self.news(watcher, max_bytes),
+            WindowRead::Unfinished => self.next_batch(watcher, max_bytes),
         }
     }
 }
@@ -66,32 +66,29 @@ fn watcher(prefix: &str, known: u64) -> Watcher {
 }
 
 /// `=` for a Set, `-` for a deletion, with the revision.
-fn told(news: &ChangeBatch) -> Vec<String> {
+fn summary(batch: &ChangeBatch) -> Vec<String> {
     let show = |change: &Arc<Change>| {
         let sign = if change.stored.is_some() { '=' } else { '-' };
         format!("{}{sign}{}", str::from_utf8(&change.key).unwrap(), change.revision)
     };
-    news.changes.iter().map(show).collect()
+    batch.changes.iter().map(show).collect()
 }
 
 #[test]
-fn every_change_is_told_once_and_in_order() {
+fn every_change_is_delivered_once_and_in_order() {
     let mut bench = Bench::new(10_000);
     bench.set("a", "1");
     let mut watcher = watcher("a", 2);
-    assert_eq!(bench.news(&mut watcher, 1000), None, "a=2 is known");
+    assert_eq!(bench.next_batch(&mut watcher, 1000), None, "a=2 is known");
     bench.set("a", "2");
     bench.set("b", "not watched");
     bench.delete("a");
     bench.set("b", "nor this");
-    let news = bench.news(&mut watcher, 1000).unwrap();
-    assert_eq!(told(&news), ["a=3", "a-5"]);
-    assert_eq!(
-        (news.is_difference, news.starts_over, news.position.complete),
-        (false, false, Revision::new(6))
-    );
-    assert_eq!(news.changes[1].prev.as_ref().unwrap().value, "2");
-    assert_eq!(bench.news(&mut watcher, 1000), None);
+    let batch = bench.next_batch(&mut watcher, 1000).unwrap();
+    assert_eq!(summary(&batch), ["a=3", "a-5"]);
+    assert_eq!((batch.is_diff, batch.starts_over, batch.position.complete), (false, false, Revision::new(6)));
+    assert_eq!(batch.changes[1].prev.as_ref().unwrap().value, "2");
+    assert_eq!(bench.next_batch(&mut watcher, 1000), None);
 }
 
 #[test]
@@ -104,7 +101,7 @@ fn changes_of_one_revision_come_together() {
     let success = vec![Op::DeleteRange { range, prev_kv: false }];
     bench.apply(&Command::Txn(Txn { success, ..Default::default() }));
     let mut watcher = watcher("a", 1);
-    let mut next = || told(&bench.news(&mut watcher, 1).unwrap());
+    let mut next = || summary(&bench.next_batch(&mut watcher, 1).unwrap());
     assert_eq!([next(), next(), next()], [["a1=2"], ["a2=3"], ["a3=4"]]);
     assert_eq!(next(), ["a1-5", "a2-5", "a3-5"]);
 }
@@ -114,16 +111,16 @@ fn a_revision_in_the_future_is_waited_for() {
     let mut bench = Bench::new(10_000);
     let mut watcher = watcher("", 3);
     for key in ["a", "b"] {
-        assert_eq!(bench.news(&mut watcher, 1000), None);
+        assert_eq!(bench.next_batch(&mut watcher, 1000), None);
         bench.set(key, "older than wanted");
     }
-    assert_eq!(bench.news(&mut watcher, 1000), None);
+    assert_eq!(bench.next_batch(&mut watcher, 1000), None);
     bench.set("c", "");
-    assert_eq!(told(&bench.news(&mut watcher, 1000).unwrap()), ["c=4"]);
+    assert_eq!(summary(&bench.next_batch(&mut watcher, 1000).unwrap()), ["c=4"]);
 }
 
 #[test]
-fn who_was_away_for_long_hears_the_difference() {
+fn a_watcher_behind_the_window_receives_a_diff() {
     let mut bench = Bench::new(1000);
     for key in ["a", "b", "c", "d"] {
         bench.set(key, "old");
@@ -136,23 +133,20 @@ fn who_was_away_for_long_hears_the_difference() {
     bench.set("e", "made and gone");
     bench.delete("e");
     bench.set("x", "0123456789");
-    let news = bench.news(&mut watcher, 1000).unwrap();
-    assert_eq!(told(&news), ["b=8", "c-9", "e-11", "x=12"]);
-    assert_eq!(
-        (news.is_difference, news.starts_over, news.position.complete),
-        (true, false, Revision::new(12))
-    );
+    let batch = bench.next_batch(&mut watcher, 1000).unwrap();
+    assert_eq!(summary(&batch), ["b=8", "c-9", "e-11", "x=12"]);
+    assert_eq!((batch.is_diff, batch.starts_over, batch.position.complete), (true, false, Revision::new(12)));
     bench.set("a", "1");
-    assert!(!bench.news(&mut watcher, 1000).unwrap().is_difference, "from here on it hears every change");
+    assert!(!bench.next_batch(&mut watcher, 1000).unwrap().is_diff, "from here on it hears every change");
 }
 
 #[test]
-fn who_knows_nothing_hears_what_is_there_and_then_what_changes() {
+fn a_new_watcher_receives_the_current_keys_and_then_changes() {
     let mut bench = Bench::new(10_000);
     let mut early = watcher("a", 0);
-    let news = bench.news(&mut early, 1000).unwrap();
+    let batch = bench.next_batch(&mut early, 1000).unwrap();
     assert_eq!(
-        (told(&news), news.starts_over, news.position.complete),
+        (summary(&batch), batch.starts_over, batch.position.complete),
         (vec![], true, Revision::new(1)),
         "nothing is there"
     );
@@ -161,56 +155,56 @@ fn who_knows_nothing_hears_what_is_there_and_then_what_changes() {
     }
     bench.delete("a2");
     let mut late = watcher("a", 0);
-    let first = bench.news(&mut late, 1).unwrap();
+    let first = bench.next_batch(&mut late, 1).unwrap();
     assert_eq!(
-        (told(&first), first.starts_over, first.position.complete),
+        (summary(&first), first.starts_over, first.position.complete),
         (vec!["a1=2".into()], true, Revision::new(0))
     );
     bench.set("a1", "changed since it was told");
-    let second = bench.news(&mut late, 1).unwrap();
-    assert_eq!((told(&second), second.starts_over), (vec!["a3=4".into()], false));
+    let second = bench.next_batch(&mut late, 1).unwrap();
+    assert_eq!((summary(&second), second.starts_over), (vec!["a3=4".into()], false));
     assert_eq!(second.position.complete, Revision::new(5), "as of this revision, everything was told");
-    assert_eq!(told(&bench.news(&mut late, 1000).unwrap()), ["a1=6"]);
+    assert_eq!(summary(&bench.next_batch(&mut late, 1000).unwrap()), ["a1=6"]);
 }
 
 #[test]
-fn pitfall_56_who_has_missed_forgotten_deletions_starts_over() {
+fn pitfall_56_a_watcher_that_missed_compacted_tombstones_starts_over() {
     let mut bench = Bench::new(1);
     for key in ["a", "b", "c"] {
         bench.set(key, "value");
     }
-    let (mut missed, mut heard) = (watcher("", 4), watcher("", 5));
+    let (mut missed, mut received) = (watcher("", 4), watcher("", 5));
     bench.delete("b");
     bench.set("c", "new");
-    bench.forget(5);
-    let news = bench.news(&mut missed, 1000).unwrap();
-    assert_eq!((told(&news), news.starts_over), (vec!["a=2".into(), "c=6".into()], true));
-    let news = bench.news(&mut heard, 1000).unwrap();
-    assert_eq!((told(&news), news.starts_over), (vec!["c=6".into()], false));
+    bench.compact(5);
+    let batch = bench.next_batch(&mut missed, 1000).unwrap();
+    assert_eq!((summary(&batch), batch.starts_over), (vec!["a=2".into(), "c=6".into()], true));
+    let batch = bench.next_batch(&mut received, 1000).unwrap();
+    assert_eq!((summary(&batch), batch.starts_over), (vec!["c=6".into()], false));
 }
 
 #[test]
-fn a_part_of_a_difference_counts_even_if_the_connection_broke_after_it() {
+fn a_partial_diff_counts_even_if_the_connection_broke_after_it() {
     let mut bench = Bench::new(1);
     for key in ["a", "b"] {
         bench.set(key, "value");
     }
-    let first = bench.news(&mut watcher("", 1), 1).unwrap();
-    assert_eq!((told(&first), first.position.complete), (vec!["a=2".into()], Revision::new(1)));
+    let first = bench.next_batch(&mut watcher("", 1), 1).unwrap();
+    assert_eq!((summary(&first), first.position.complete), (vec!["a=2".into()], Revision::new(1)));
     bench.delete("a");
     let mut again = watcher("", first.position.complete.get());
-    assert_eq!(told(&bench.news(&mut again, 1000).unwrap()), ["a-4", "b=3"]);
+    assert_eq!(summary(&bench.next_batch(&mut again, 1000).unwrap()), ["a-4", "b=3"]);
 }
 
 #[test]
-fn a_difference_that_broke_off_goes_on_without_older_changes() {
+fn an_interrupted_diff_resumes_without_older_changes() {
     let (mut ahead, mut behind) = (Bench::new(1), Bench::new(10_000));
     let histories = ["a1", "b1", "a2", "b2"];
     for value in histories {
         ahead.set(&value[..1], value);
     }
-    let first = ahead.news(&mut watcher("", 1), 1).unwrap();
-    assert_eq!((told(&first), first.position.to_string()), (vec!["a=4".into()], "1-5".into()));
+    let first = ahead.next_batch(&mut watcher("", 1), 1).unwrap();
+    assert_eq!((summary(&first), first.position.to_string()), (vec!["a=4".into()], "1-5".into()));
     // Its window reaches back to revision 1, and would tell of a=2.
     let mut moved = Watcher::new(KeyRange::default(), Position::parse("1-5").unwrap());
     for value in histories {
@@ -218,39 +212,39 @@ fn a_difference_that_broke_off_goes_on_without_older_changes() {
         assert_eq!(moved.catch_up(&behind.store, 1000), None);
         behind.set(&value[..1], value);
     }
-    let rest = behind.news(&mut moved, 1000).unwrap();
-    assert_eq!((told(&rest), rest.position.to_string()), (vec!["a=4".into(), "b=5".into()], "5".into()));
+    let rest = behind.next_batch(&mut moved, 1000).unwrap();
+    assert_eq!((summary(&rest), rest.position.to_string()), (vec!["a=4".into(), "b=5".into()], "5".into()));
 }
 
 #[test]
-fn pitfall_120_who_has_a_part_of_what_is_there_starts_over_at_the_next_node() {
+fn pitfall_120_a_watcher_with_a_partial_initial_state_starts_over_at_the_next_node() {
     let mut bench = Bench::new(10_000);
     for key in ["a", "b", "c"] {
         bench.set(key, "value");
     }
-    let first = bench.news(&mut watcher("", 0), 1).unwrap();
+    let first = bench.next_batch(&mut watcher("", 0), 1).unwrap();
     assert_eq!((first.starts_over, first.position.to_string()), (true, "0-4".into()));
-    let again = bench.news(&mut Watcher::new(KeyRange::default(), first.position), 1000).unwrap();
-    assert_eq!((told(&again).len(), again.starts_over, again.position.to_string()), (3, true, "4".into()));
+    let again = bench.next_batch(&mut Watcher::new(KeyRange::default(), first.position), 1000).unwrap();
+    assert_eq!((summary(&again).len(), again.starts_over, again.position.to_string()), (3, true, "4".into()));
 }
 
 #[test]
-fn a_difference_ends_although_the_store_goes_on_changing() {
+fn a_diff_completes_while_the_store_keeps_changing() {
     let mut bench = Bench::new(1);
     for key in ["a", "b", "c"] {
         bench.set(key, "0123456789");
     }
     let mut watcher = watcher("", 1);
-    let mut told_now = Vec::new();
-    while !watcher.position().is_whole() || told_now.is_empty() {
-        told_now.extend(told(&bench.news(&mut watcher, 100).unwrap()));
+    let mut delivered = Vec::new();
+    while !watcher.position().is_whole() || delivered.is_empty() {
+        delivered.extend(summary(&bench.next_batch(&mut watcher, 100).unwrap()));
         bench.set("a", "0123456789");
     }
-    assert_eq!(told_now, ["a=2", "b=3", "c=4", "a=5"], "what is known is not told again");
+    assert_eq!(delivered, ["a=2", "b=3", "c=4", "a=5"], "what is known is not told again");
 }
 
 #[test]
-fn a_revision_too_large_to_tell_at_once_is_told_as_a_difference() {
+fn a_revision_too_large_for_one_batch_is_delivered_as_a_diff() {
     let mut bench = Bench::new(100 << 20);
     let keys = ["a", "b", "c", "d"];
     for key in keys {
@@ -258,8 +252,8 @@ fn a_revision_too_large_to_tell_at_once_is_told_as_a_difference() {
     }
     let success = vec![Op::DeleteRange { range: KeyRange::default(), prev_kv: false }];
     bench.apply(&Command::Txn(Txn { success, ..Default::default() }));
-    let news = bench.news(&mut watcher("", 5), 1000).unwrap();
-    assert_eq!((told(&news).len(), news.is_difference), (4, true));
+    let batch = bench.next_batch(&mut watcher("", 5), 1000).unwrap();
+    assert_eq!((summary(&batch).len(), batch.is_diff), (4, true));
 }
 
 fn delete_range(prefix: &str) -> Command {
@@ -269,7 +263,7 @@ fn delete_range(prefix: &str) -> Command {
 }
 
 #[test]
-fn pitfall_121_who_changes_a_lot_leaves_the_others_their_history() {
+fn pitfall_121_a_heavy_writer_does_not_evict_the_history_of_other_ranges() {
     const KIB: usize = 1 << 10;
     let mut bench = Bench::new(8 << 20);
     bench.set("mine", "1");
@@ -284,24 +278,24 @@ fn pitfall_121_who_changes_a_lot_leaves_the_others_their_history() {
         bench.set("large", &"x".repeat(100 * KIB));
     }
     bench.set("mine", "3");
-    let (mut mine, mut heard) = (watcher("mine", 1), Vec::new());
-    while let Some(news) = bench.news(&mut mine, KIB) {
-        assert!(!news.is_difference);
-        heard.extend(told(&news));
+    let (mut mine, mut received) = (watcher("mine", 1), Vec::new());
+    while let Some(batch) = bench.next_batch(&mut mine, KIB) {
+        assert!(!batch.is_diff);
+        received.extend(summary(&batch));
     }
     let revisions = [2, since + 1, since + 23].map(|revision| format!("mine={revision}"));
-    assert_eq!(heard, revisions);
+    assert_eq!(received, revisions);
     for (prefix, changes) in [("bulk/", 2000), ("bulk/0003", 1), ("large", 1)] {
-        let news = bench.news(&mut watcher(prefix, since), 200 * KIB).unwrap();
-        assert_eq!((news.changes.len(), news.is_difference), (changes, true), "{prefix}");
+        let batch = bench.next_batch(&mut watcher(prefix, since), 200 * KIB).unwrap();
+        assert_eq!((batch.changes.len(), batch.is_diff), (changes, true), "{prefix}");
     }
     bench.apply(&delete_range("large"));
-    let news = bench.news(&mut watcher("large", since + 23), KIB).unwrap();
-    assert!(!news.is_difference, "the latest ones are told as they are");
+    let batch = bench.next_batch(&mut watcher("large", since + 23), KIB).unwrap();
+    assert!(!batch.is_diff, "the latest ones are told as they are");
 }
 
 #[test]
-fn a_bulk_import_leaves_the_others_their_history() {
+fn a_bulk_import_does_not_evict_the_history_of_other_ranges() {
     let mut bench = Bench::new(24 << 20);
     for part in 0..1000 {
         bench.set("mine", "");
@@ -314,16 +308,16 @@ fn a_bulk_import_leaves_the_others_their_history() {
         let success = (0..128).map(set).collect();
         bench.apply(&Command::Txn(Txn { success, ..Default::default() }));
     }
-    let (mut mine, mut heard) = (watcher("mine", 1), 0);
-    while let Some(news) = bench.news(&mut mine, 1 << 20) {
-        assert!(!news.is_difference);
-        heard += news.changes.len();
+    let (mut mine, mut received) = (watcher("mine", 1), 0);
+    while let Some(batch) = bench.next_batch(&mut mine, 1 << 20) {
+        assert!(!batch.is_diff);
+        received += batch.changes.len();
     }
-    assert_eq!(heard, 1000);
+    assert_eq!(received, 1000);
 }
 
 #[test]
-fn what_is_left_of_many_changes_says_where_they_were() {
+fn a_collapsed_revision_keeps_the_key_spans_of_its_changes() {
     let mut bench = Bench::new(200_000);
     for number in 0..500 {
         for prefix in ["a/", "m/", "z/"] {
@@ -346,7 +340,7 @@ fn what_is_left_of_many_changes_says_where_they_were() {
 }
 
 #[test]
-fn a_long_look_into_the_window_is_taken_in_steps() {
+fn a_long_window_scan_is_done_in_steps() {
     let mut bench = Bench::new(100 << 20);
     for _ in 0..2 * MAX_REVISIONS {
         bench.set("b", "");
@@ -356,28 +350,28 @@ fn a_long_look_into_the_window_is_taken_in_steps() {
     for _ in 0..2 {
         assert_eq!(watcher.read(&bench.window, 1000), WindowRead::Unfinished);
     }
-    assert_eq!(told(&bench.news(&mut watcher, 1000).unwrap()), ["a=2002"]);
+    assert_eq!(summary(&bench.next_batch(&mut watcher, 1000).unwrap()), ["a=2002"]);
 }
 
 impl Client {
     /// Hears news, and checks them against everything that has ever changed.
-    fn hear(&mut self, news: ChangeBatch, before: Revision, bench: &Bench) {
-        if news.starts_over {
+    fn receive(&mut self, batch: ChangeBatch, before: Revision, bench: &Bench) {
+        if batch.starts_over {
             self.copy.clear();
         } else {
-            assert!(news.position.complete >= before, "it never goes back");
+            assert!(batch.position.complete >= before, "it never goes back");
         }
-        if !news.is_difference {
+        if !batch.is_diff {
             let is_due = |change: &&Change| {
                 change.revision > before
-                    && change.revision <= news.position.complete
+                    && change.revision <= batch.position.complete
                     && self.watcher.range().contains(&change.key)
             };
             let mut due: Vec<_> = bench.all.iter().filter(is_due).collect();
             due.sort_by_key(|change| (change.revision, &change.key));
-            assert!(news.changes.iter().map(|change| &**change).eq(due), "every change, once, in order");
+            assert!(batch.changes.iter().map(|change| &**change).eq(due), "every change, once, in order");
         }
-        for change in news.changes {
+        for change in batch.changes {
             match change.stored.as_deref() {
                 Some(stored) => drop(self.copy.insert(change.key.clone(), stored.clone())),
                 None => drop(self.copy.remove(&change.key)),
@@ -407,21 +401,21 @@ proptest! {
             let known = if at < 2 { at } else { 0 };
             clients.push(Client { watcher: watcher(prefix, known), copy: BTreeMap::new() });
         }
-        for (place, command) in history.iter().enumerate() {
+        for (step, command) in history.iter().enumerate() {
             bench.apply(command);
-            for (_, client, max_bytes) in listens.iter().filter(|(at, ..)| *at == place) {
+            for (_, client, max_bytes) in listens.iter().filter(|(at, ..)| *at == step) {
                 let Some(client) = clients.get_mut(*client) else { continue };
                 let before = client.watcher.position().complete;
-                if let Some(news) = bench.news(&mut client.watcher, *max_bytes) {
-                    client.hear(news, before, &bench);
+                if let Some(batch) = bench.next_batch(&mut client.watcher, *max_bytes) {
+                    client.receive(batch, before, &bench);
                 }
             }
         }
         for client in &mut clients {
             loop {
                 let before = client.watcher.position().complete;
-                match bench.news(&mut client.watcher, 30) {
-                    Some(news) => client.hear(news, before, &bench),
+                match bench.next_batch(&mut client.watcher, 30) {
+                    Some(batch) => client.receive(batch, before, &bench),
                     None => break,
                 }
             }

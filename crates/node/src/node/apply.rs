@@ -1,7 +1,7 @@
 //! Feeds committed entries and installed database files to the applier, and passes on what they did.
 
 use lograft_kv::Store;
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, mark};
 
 use super::Node;
@@ -140,7 +140,7 @@ impl Node {
         let StepPayloads::Install { file, membership } = carried else {
             unreachable!("the core installs only what the step carried")
         };
-        mark!(DatabaseInstalled);
+        mark!(SnapshotInstalled);
 
         self.cover_waiters(last.index, effects);
 
@@ -152,12 +152,12 @@ impl Node {
         self.memberships.install(last.index, membership.clone(), is_alone);
         self.peers.members_changed(&self.memberships);
         effects.discarded = Some(self.applier.begin_replacing(file.id));
-        effects.load_database = Some(file.id);
+        effects.load_snapshot = Some(file.id);
         self.snapshots.installed(*file, view!(self), &self.credit);
     }
 
     /// The map of an installed file was loaded, or could not be.
-    pub(super) fn on_database_loaded(
+    pub(super) fn on_snapshot_loaded(
         &mut self,
         id: SnapshotId,
         store: Result<Box<Store>, String>,
@@ -165,7 +165,7 @@ impl Node {
     ) {
         if !self.applier.awaits(id) {
             // A newer file was installed meanwhile.
-            mark!(LoadOvertaken);
+            mark!(LoadSuperseded);
             effects.discarded = store.ok().map(|store| *store);
             return;
         }
@@ -176,7 +176,7 @@ impl Node {
                 self.answer_snapshot_requests(effects);
                 self.snapshots.prune();
             }
-            Err(why) => effects.halt = Some(HaltReason::UnreadableDatabase { index: id.index, why }),
+            Err(why) => effects.halt = Some(HaltReason::UnreadableSnapshot { index: id.index, why }),
         }
     }
 }

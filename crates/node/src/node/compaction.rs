@@ -6,10 +6,10 @@ use lograft_types::{LogIndex, NodeId, Term};
 
 use super::Node;
 use super::step::StepPayloads;
-use crate::database_file::SnapshotInfo;
 use crate::event::Effects;
 use crate::request::{ClientToken, RequestError, ResponseBody};
-use crate::snapshots::database_header;
+use crate::snapshot_file::SnapshotInfo;
+use crate::snapshots::snapshot_header;
 
 impl Node {
     /// At the end of a turn: starts to write the clone whose turn has come, and drops what nobody needs.
@@ -26,7 +26,7 @@ impl Node {
             }
         }
         if !self.applier.is_replacing() {
-            effects.kept_files = self.snapshots.start_pruning(self.raft.persisted_index());
+            effects.retained_snapshots = self.snapshots.start_pruning(self.raft.persisted_index());
         }
     }
 
@@ -87,7 +87,7 @@ impl Node {
         } else if self.applied() == LogIndex::ZERO {
             Err(RequestError::NothingApplied)
         } else {
-            let header = database_header(view!(self), self.store());
+            let header = snapshot_header(view!(self), self.store());
             let exported = ResponseBody::Exported(Box::new((header, self.store().clone())));
             Ok(self.response(self.store().revision(), exported))
         };
@@ -95,9 +95,9 @@ impl Node {
     }
 
     /// Starts a transfer to each of these peers, which need a database file.
-    pub(super) fn send_files(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
+    pub(super) fn send_snapshots(&mut self, peers: Vec<NodeId>, effects: &mut Effects) {
         for to in peers {
-            match self.snapshots.file_to_send(&self.raft) {
+            match self.snapshots.snapshot_to_send(&self.raft) {
                 Some(file) => effects.transfers.push(self.snapshots.start_transfer(to, file, view!(self))),
                 // The core asks again.
                 None => self.on_transfer_failed(to, self.raft.term(), effects),
@@ -112,8 +112,8 @@ impl Node {
     }
 
     /// An entry that a peer needs cannot be read from the log.
-    pub(super) fn on_entry_damaged(&mut self, index: LogIndex, reason: String, effects: &mut Effects) {
-        if let Err(halt) = self.snapshots.entry_damaged(index, reason, view!(self), &self.applier) {
+    pub(super) fn on_entry_corrupt(&mut self, index: LogIndex, reason: String, effects: &mut Effects) {
+        if let Err(halt) = self.snapshots.entry_corrupt(index, reason, view!(self), &self.applier) {
             effects.halt = Some(halt);
         }
     }

@@ -175,7 +175,7 @@ impl Node {
             return;
         }
         for id in self.pending.open_forwards() {
-            mark!(ForwardTakenBack);
+            mark!(ForwardReclaimed);
             let reason = "the leader failed, and another one was elected".to_owned();
             self.on_forward_done(id, Err(ForwardFailure::Lost { reason }), effects);
         }
@@ -248,8 +248,8 @@ impl Node {
             return;
         }
         let first = EntryId::new(self.raft.term(), self.raft.last().index.next());
-        for (waiter, place) in waiters.into_iter().zip(0..) {
-            self.pending.proposed(waiter, EntryId::new(first.term, first.index.plus(place)));
+        for (waiter, offset) in waiters.into_iter().zip(0..) {
+            self.pending.proposed(waiter, EntryId::new(first.term, first.index.plus(offset)));
         }
         let sizes_bytes = payloads.iter().map(size_of_payload).collect();
         self.step(Input::Propose { sizes_bytes }, StepPayloads::Proposals(payloads), effects);

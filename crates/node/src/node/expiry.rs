@@ -13,9 +13,9 @@ use crate::pending::{Operation, Origin, WaiterId};
 
 impl Node {
     /// Advances the lease clock, revokes the expired leases, and proposes a checkpoint if one is due.
-    pub(super) fn measure_leases(&mut self, effects: &mut Effects) {
+    pub(super) fn tick_leases(&mut self, effects: &mut Effects) {
         self.lease_clock.advance(self.pending.now_ms(), &self.config);
-        if !self.measures_leases() {
+        if !self.runs_lease_timers() {
             return;
         }
         let expired = self.lease_clock.expired(&self.pending);
@@ -27,13 +27,13 @@ impl Node {
         }
     }
 
-    fn measures_leases(&mut self) -> bool {
+    fn runs_lease_timers(&mut self) -> bool {
         self.lease_clock.follow_role(&self.raft, &self.applier, &self.config)
     }
 
     /// Checkpoints the clock and all deadlines, as far as the log accepts them, so that a handover extends no lease.
     pub(super) fn checkpoint_before_handover(&mut self, effects: &mut Effects) {
-        while self.measures_leases()
+        while self.runs_lease_timers()
             && let Some(checkpoint) = self.lease_clock.final_checkpoint(&self.config.limits)
             && self.checkpoint(&checkpoint, effects).is_some()
         {}
@@ -57,7 +57,7 @@ impl Node {
         else {
             unreachable!("the caller has looked")
         };
-        if !self.measures_leases() {
+        if !self.runs_lease_timers() {
             match origin {
                 Origin::Client(_) => self.pending.delay(waiter),
                 Origin::Peer(_) => self.fail(waiter, self.not_leader(), effects),
@@ -75,9 +75,9 @@ impl Node {
     }
 
     /// A tick has passed: proposes to forget the deletions that are old enough.
-    pub(super) fn expire_deletions(&mut self, effects: &mut Effects) {
-        let (now_ms, age_ms) = (self.pending.now_ms(), self.config.limits.deletions_age_ms);
-        if let Some(command) = self.deletion_expiry.tick(now_ms, age_ms, self.applier.store()) {
+    pub(super) fn expire_tombstones(&mut self, effects: &mut Effects) {
+        let (now_ms, age_ms) = (self.pending.now_ms(), self.config.limits.tombstone_retention_ms);
+        if let Some(command) = self.tombstone_expiry.tick(now_ms, age_ms, self.applier.store()) {
             self.propose_own([command], effects);
         }
     }

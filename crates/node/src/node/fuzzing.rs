@@ -15,7 +15,7 @@ use lograft_raft::{
     AppendEntriesResponse, AppendResult, InstallSnapshotResponse, ReplyTo, RequestVote, RequestVoteResponse,
     Response, TimeoutNow,
 };
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LeaseId, LogWrite, Member, MemberChange, Term,
     WriteSeq,
@@ -36,21 +36,21 @@ const ELECTION_TIMEOUT_TICKS: u32 = 8;
 /// Plays one life of a node. Returns how it ended, or the rarest thing that happened in it.
 pub fn node(bytes: &[u8]) -> &'static str {
     let mut choices = Unstructured::new(bytes);
-    let mut life = Life::begin(&mut choices);
+    let mut harness = Harness::begin(&mut choices);
     for _ in 0..MAX_STEPS {
         if choices.is_empty() {
             break;
         }
-        let event = life.event(&mut choices);
-        if !life.turn(event) {
+        let event = harness.event(&mut choices);
+        if !harness.turn(event) {
             return "halted";
         }
     }
-    life.end()
+    harness.end()
 }
 
 /// A node and its surroundings.
-struct Life {
+struct Harness {
     node: Node,
     report: LogReport,
     /// The writes that the log was given and has not flushed.
@@ -84,7 +84,7 @@ struct Life {
     sent: BTreeMap<NodeId, (u64, u64)>,
 }
 
-impl Life {
+impl Harness {
     fn begin(choices: &mut Unstructured<'_>) -> Self {
         let count = 1 + u64::from(choices.byte() % 5);
         let config = NodeConfig {
@@ -105,7 +105,7 @@ impl Life {
             ..NodeConfig::new(Identity { cluster: CLUSTER, node: SELF }, 11, "n1")
         };
         let members: Vec<Member> = (1..=count).map(member).collect();
-        let database = StartState::empty(&members);
+        let state = StartState::empty(&members);
         let recovered = RecoveredLog {
             hard_state: HardState::default(),
             log_start: EntryId::ORIGIN,
@@ -117,7 +117,7 @@ impl Life {
         };
         let report = LogReport { credit_bytes: 1 << 16, segment_bytes: 1 << 20, ..LogReport::default() };
         Self {
-            node: Node::new(config, database, recovered, &report),
+            node: Node::new(config, state, recovered, &report),
             report,
             unflushed: VecDeque::new(),
             durable: BTreeMap::new(),
@@ -176,7 +176,7 @@ impl Life {
                 3 => self.handshake(choices),
                 4 => self.install(choices),
                 5 => self.snapshot_written(choices),
-                6 => self.database_loaded(choices),
+                6 => self.snapshot_loaded(choices),
                 _ => match choices.byte() % 8 {
                     0 => self.transfer_failed(choices),
                     1 => self.install_response(choices),
@@ -207,8 +207,8 @@ impl Life {
     fn disk(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let reason = "a bad sector".to_owned();
         match (choices.byte(), self.node.snapshots.newest()) {
-            (255, Some(file)) => Event::FileDamaged { id: file.id, reason },
-            (254, _) => Event::EntryDamaged {
+            (255, Some(file)) => Event::SnapshotCorrupt { id: file.id, reason },
+            (254, _) => Event::EntryCorrupt {
                 index: LogIndex::new(choices.near(self.node.applier.commit().get())),
                 reason,
             },
@@ -249,12 +249,12 @@ impl Life {
         let prev_term = self.node.raft.term_at(prev_index).unwrap_or(last.term);
         let prev = EntryId::new(Term::new(choices.near(prev_term.get())), prev_index);
         let mut entries = Vec::new();
-        for place in 1..=u64::from(choices.byte() % 4) {
+        for offset in 1..=u64::from(choices.byte() % 4) {
             let kind = [EntryKind::Normal, EntryKind::Normal, EntryKind::NoOp, EntryKind::Configuration];
             let kind = kind[usize::from(choices.byte()) % 4];
             let id = EntryId::new(
                 Term::new(choices.near(term)),
-                LogIndex::new(prev_index.get().wrapping_add(place)),
+                LogIndex::new(prev_index.get().wrapping_add(offset)),
             );
             let payload = match kind {
                 EntryKind::NoOp => Bytes::new(),
@@ -291,9 +291,11 @@ impl Life {
         let mut learners = ids_with(4);
         learners.retain(|id| !voters.contains(id));
         (membership.voters, membership.outgoing, membership.learners) = (voters, outgoing, learners);
-        let of = membership.clone();
+        let assigned = membership.clone();
         membership.members.retain(|member| {
-            [&of.voters, &of.outgoing, &of.learners].iter().any(|ids| ids.contains(&member.id))
+            [&assigned.voters, &assigned.outgoing, &assigned.learners]
+                .iter()
+                .any(|ids| ids.contains(&member.id))
         });
         membership.encode().map_or_else(|_| payload(choices), Bytes::from)
     }
@@ -303,7 +305,7 @@ impl Life {
     fn handshake(&self, choices: &mut Unstructured<'_>) -> Event {
         let (from, shape) = (peer(choices), choices.byte());
         let url = "http://127.0.0.1:1".to_owned();
-        let introduction = Introduction {
+        let handshake_info = HandshakeInfo {
             name: format!("n{}", from.get()),
             client_urls: vec![url.clone()],
             peer_urls: vec![url; usize::from(shape / 3 % 3)],
@@ -320,7 +322,7 @@ impl Life {
             term: Term::new(self.durable_state.term.get() + more(0b1100_0000)),
             acknowledged: EntryId::new(self.node.raft.term_at(index).unwrap_or_default(), index),
         };
-        Event::Handshake { from, introduction, watermark }
+        Event::Handshake { from, handshake_info, watermark }
     }
 
     /// A database file, which may be stale, and may have arrived.
@@ -351,14 +353,14 @@ impl Life {
     }
 
     /// The map of an installed file: of the newest one, or of one that a later install has replaced.
-    fn database_loaded(&mut self, choices: &mut Unstructured<'_>) -> Event {
+    fn snapshot_loaded(&mut self, choices: &mut Unstructured<'_>) -> Event {
         let (is_stale, is_broken) = (choices.byte() >= 200, choices.byte() >= 200);
         let Some(id) = (if is_stale { self.loads.first().copied() } else { self.loads.pop() }) else {
             return Event::Ticks(1);
         };
         let store = Store::assemble(Vec::new(), id.index, lograft_types::Revision::new(1));
         let store = if is_broken { Err("a bad sector".to_owned()) } else { Ok(store.expect("no block")) };
-        Event::DatabaseLoaded { id, store: store.map(Box::new) }
+        Event::SnapshotLoaded { id, store: store.map(Box::new) }
     }
 
     fn transfer_failed(&mut self, choices: &mut Unstructured<'_>) -> Event {

@@ -44,7 +44,7 @@ impl Node {
         if let Some(membership) = self.reconfiguration.promotion(view!(self), has_credit_for)
             && self.probe_disks(ChangeCause::Promotion, &membership, effects) == ProbeResult::Passed
         {
-            mark!(PromotedByItself);
+            mark!(AutoPromoted);
             self.configure(membership, effects);
         }
     }
@@ -132,7 +132,7 @@ impl Node {
     /// Whether a joint configuration may be appended. Appends a probe if one is due.
     fn probe_disks(&mut self, cause: ChangeCause, next: &Membership, effects: &mut Effects) -> ProbeResult {
         let result = self.reconfiguration.probe_result(cause, view!(self), next);
-        if result == ProbeResult::Due && self.propose_own([Command::NOTHING], effects) == 1 {
+        if result == ProbeResult::Due && self.propose_own([Command::NOOP], effects) == 1 {
             let probe = DiskProbe { entry: self.raft.last(), appended_ms: self.pending.now_ms() };
             self.reconfiguration.probed(cause, probe);
         }
@@ -196,12 +196,13 @@ impl Node {
                     self.step(Input::HandOver { to }, StepPayloads::Nothing, effects);
                 }
                 // Whoever asks again has what they want.
-                Err(HandoverRefusal::LeadsAlready) => {
+                Err(HandoverRefusal::AlreadyLeader) => {
                     let (leader, term) = (self.config.identity.node, self.raft.term());
                     self.respond(waiter, Ok(ForwardResponse::HandedOver { leader, term }), effects);
                 }
                 Err(refusal) => {
-                    let error = RequestError::NotHandedOver(handover::in_words(view!(self), *to, refusal));
+                    let error =
+                        RequestError::NotHandedOver(handover::describe_refusal(view!(self), *to, refusal));
                     self.fail(waiter, error, effects);
                 }
             }
@@ -231,12 +232,12 @@ impl Node {
     }
 
     /// Tells the core whether the disk has space and the state is there.
-    pub(super) fn update_fitness(&mut self, effects: &mut Effects) {
+    pub(super) fn update_eligibility(&mut self, effects: &mut Effects) {
         let is_disk_full = self.credit.disk_full();
-        for input in self.fitness.update(self.applier.is_replacing(), is_disk_full) {
+        for input in self.eligibility.update(self.applier.is_replacing(), is_disk_full) {
             self.step(input, StepPayloads::Nothing, effects);
         }
-        self.operator_log.check_fitness(view!(self), is_disk_full);
+        self.operator_log.check_eligibility(view!(self), is_disk_full);
     }
 
     /// At the end of a turn: says whether this node was removed. If so, clients can ask another node for everything but
@@ -248,15 +249,15 @@ impl Node {
             effects.removed = effects.removed.or(known);
         }
         if effects.removed.is_some() {
-            self.turn_away(effects);
+            self.reject_pending(effects);
         }
     }
 
     /// This node has taken the place of another cluster's member. Only a node that founded a cluster by itself can have done
     /// so by mistake.
     pub(super) fn on_displaced(&self, why: String, effects: &mut Effects) {
-        let is_founder = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
-        if is_founder && self.memberships.members().len() == 1 {
+        let is_initial_member = self.config.added_index == LogIndex::ZERO && !self.config.is_restored;
+        if is_initial_member && self.memberships.members().len() == 1 {
             effects.halt = Some(HaltReason::Displaced(why));
         }
     }

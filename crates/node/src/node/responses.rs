@@ -152,8 +152,8 @@ impl Node {
         let (read, token) = match waiter.operation {
             Operation::Read { read, token } => (read, token),
             Operation::Answered { response, token } => {
-                let guard = self.store().guard().cloned();
-                effects.client_responses.push((token, Ok(ClientResponse { guard, ..*response })));
+                let auth_state = self.store().enabled_access().cloned();
+                effects.client_responses.push((token, Ok(ClientResponse { auth_state, ..*response })));
                 return 0;
             }
             _ => unreachable!("nothing else waits for an index to be applied"),
@@ -171,7 +171,7 @@ impl Node {
         let body = match read {
             Read::Get(key) => {
                 let stored = self.store().get(key);
-                ResponseBody::Got(stored.map(|stored| stored.clone().of(key)))
+                ResponseBody::Got(stored.map(|stored| stored.clone().with_key(key)))
             }
             Read::List(selection) => ResponseBody::Listed(self.store().page(selection)),
             Read::View => ResponseBody::Viewed(Box::new(self.store().clone())),
@@ -202,7 +202,7 @@ impl Node {
     }
 
     /// This node answers nothing more by itself: fails all requests but the writes that have left it.
-    pub(super) fn turn_away(&mut self, effects: &mut Effects) {
+    pub(super) fn reject_pending(&mut self, effects: &mut Effects) {
         for waiter in self.pending.finish_all(|waiter| !may_have_an_effect(waiter)) {
             refuse(&waiter, RequestError::ShuttingDown, effects);
         }
@@ -220,7 +220,11 @@ impl Node {
 
     /// A response from the present state.
     pub(super) fn response(&self, revision: Revision, body: ResponseBody) -> ClientResponse {
-        ClientResponse { header: self.header(revision), body, guard: self.store().guard().cloned() }
+        ClientResponse {
+            header: self.header(revision),
+            body,
+            auth_state: self.store().enabled_access().cloned(),
+        }
     }
 
     pub(super) fn header(&self, revision: Revision) -> Header {

@@ -6,12 +6,12 @@ use lograft_storage::LogReport;
 use lograft_types::{Entry, EntryId, EntryKind, LogWrite, Membership, NodeId, mark};
 
 use super::Node;
-use crate::database_file::SnapshotInfo;
 use crate::event::Effects;
 use crate::halt::HaltReason;
 use crate::memberships::configuration;
 use crate::peer::{Envelope, InstallRequest, Payloads, PeerMessage, PeerRequest, PeerResponse, Refusal};
-use crate::peers::Introduction;
+use crate::peers::HandshakeInfo;
+use crate::snapshot_file::SnapshotInfo;
 use crate::stale_directory::DiskWatermark;
 use crate::{identity, operator_log, peer, stale_directory};
 
@@ -64,7 +64,7 @@ impl Node {
             self.operator_log.role_changed(view!(self));
         }
         if !stepped.snapshots.is_empty() {
-            self.send_files(stepped.snapshots, effects);
+            self.send_snapshots(stepped.snapshots, effects);
         }
         if let Some(halt) = stepped.halt {
             effects.halt =
@@ -83,7 +83,7 @@ impl Node {
                 entries
             }
             (NewEntries::Proposals { first }, StepPayloads::Proposals(payloads)) => {
-                let ids = (0..).map(|place| EntryId::new(first.term, first.index.plus(place)));
+                let ids = (0..).map(|offset| EntryId::new(first.term, first.index.plus(offset)));
                 let made = ids.zip(payloads);
                 made.map(|(id, payload)| Entry { id, kind: EntryKind::Normal, payload }).collect()
             }
@@ -132,7 +132,7 @@ impl Node {
     }
 
     pub(super) fn on_log(&mut self, report: &LogReport, effects: &mut Effects) {
-        if let Some(reason) = HaltReason::of_log(report) {
+        if let Some(reason) = HaltReason::from_log_report(report) {
             effects.halt = Some(reason);
             return;
         }
@@ -163,7 +163,7 @@ impl Node {
         {
             self.peers.count_refused();
             if matches!(refusal, Refusal::OtherDirectory { .. }) {
-                mark!(OtherDirectory);
+                mark!(IncarnationMismatch);
             }
             if matches!(refusal, Refusal::Removed { .. }) {
                 mark!(RemovedRefused);
@@ -178,7 +178,7 @@ impl Node {
         self.peers.received(&envelope, request.durable_term(), self.pending.now_ms());
         match request {
             PeerRequest::Append(mut append) => {
-                self.on_heard(from, effects);
+                self.on_peer_activity(from, effects);
                 let clipped = self.credit.clip(&mut append.entries, &self.raft);
                 if clipped {
                     mark!(AppendClipped);
@@ -221,7 +221,7 @@ impl Node {
             // The core will not install a stale file, so any configuration will do.
             None if is_stale => self.memberships.latest().clone(),
             None => {
-                let result = Err(Refusal::FileWanted(file.last.index));
+                let result = Err(Refusal::SnapshotNeeded(file.last.index));
                 effects.peer_responses.push(PeerResponse { reply_to, result });
                 return;
             }
@@ -245,7 +245,7 @@ impl Node {
         let from = envelope.from;
         let fits =
             identity::check_sender(view!(self), &envelope).and_then(|()| peer::check_response(&response));
-        let of_transfer = match &response {
+        let transfer_result = match &response {
             raft::Response::InstallSnapshot(answer) => Some((answer.term, answer.installed)),
             raft::Response::AppendEntries(_)
             | raft::Response::RequestVote(_)
@@ -255,7 +255,7 @@ impl Node {
             self.peers.count_refused();
             // The transfer ends here: the peer may have been removed. Otherwise, the log would keep the transfer's
             // entries for ever.
-            if let Some((term, _)) = of_transfer {
+            if let Some((term, _)) = transfer_result {
                 self.snapshots.transfer_answered(from, term, false);
                 let term = self.raft.term();
                 self.step(Input::SnapshotFailed { to: from, term }, StepPayloads::Nothing, effects);
@@ -264,7 +264,7 @@ impl Node {
         }
         self.peers.received(&envelope, stale_directory::durable_term(&response), self.pending.now_ms());
         // Before the step, in which the core may ask for the next transfer to this peer.
-        if let Some((term, installed)) = of_transfer {
+        if let Some((term, installed)) = transfer_result {
             self.snapshots.transfer_answered(from, term, installed);
         }
         self.acknowledged(from, Input::Response { from, response }, effects);
@@ -275,26 +275,26 @@ impl Node {
     pub(super) fn on_handshake(
         &mut self,
         from: NodeId,
-        introduction: Introduction,
+        handshake_info: HandshakeInfo,
         watermark: &DiskWatermark,
         effects: &mut Effects,
     ) {
-        if !introduction.is_fit() || !watermark.is_plausible() {
+        if !handshake_info.is_valid() || !watermark.is_plausible() {
             self.peers.count_refused();
             return;
         }
         if watermark.proves_stale(&self.raft, self.config.incarnation) {
             mark!(DirectoryOutdated);
-            let (name, witness) = (self.config.name.clone(), introduction.name);
+            let (name, witness) = (self.config.name.clone(), handshake_info.name);
             effects.halt = Some(HaltReason::Outdated { name, witness, watermark: *watermark });
             return;
         }
-        self.peers.introduce(from, introduction, &self.memberships);
+        self.peers.record_handshake(from, handshake_info, &self.memberships);
     }
 
     /// Bytes have arrived from a peer.
-    pub(super) fn on_heard(&mut self, peer: NodeId, effects: &mut Effects) {
-        self.detector.heard(peer);
+    pub(super) fn on_peer_activity(&mut self, peer: NodeId, effects: &mut Effects) {
+        self.detector.record_activity(peer);
         self.detect_failure(effects);
     }
 

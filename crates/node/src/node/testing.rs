@@ -4,7 +4,7 @@ use bytes::Bytes;
 use lograft_kv::{Change, Command};
 use lograft_raft as raft;
 use lograft_raft::{AppendEntriesResponse, AppendResult, ReplyTo, RequestVoteResponse, Response};
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{
     ClusterId, Entry, EntryId, EntryKind, HardState, Identity, LogWrite, Member, Revision, Term, WriteSeq,
 };
@@ -34,8 +34,8 @@ pub(super) struct Bench {
     pub(super) wanted_credit_bytes: Option<u64>,
     pub(super) unfinished: bool,
     pub(super) snapshot: Option<SnapshotOrder>,
-    pub(super) kept_files: Option<Vec<LogIndex>>,
-    pub(super) load_database: Option<SnapshotId>,
+    pub(super) retained_snapshots: Option<Vec<LogIndex>>,
+    pub(super) load_snapshot: Option<SnapshotId>,
     pub(super) long_entry: Option<LongEntry>,
     pub(super) transfers: Vec<Transfer>,
     pub(super) replaced: Option<Revision>,
@@ -48,11 +48,11 @@ pub(super) struct Bench {
     /// These say in their responses that their disks are full.
     pub(super) full_peers: Vec<NodeId>,
     /// These say that they cannot lead, as one whose disk is stuck does.
-    pub(super) unfit_peers: Vec<NodeId>,
+    pub(super) ineligible_peers: Vec<NodeId>,
 }
 
 impl Bench {
-    pub(super) fn of(members: &[NodeId]) -> Self {
+    pub(super) fn new(members: &[NodeId]) -> Self {
         Self::recovered(members, recovered(0, &[]), Limits::default())
     }
 
@@ -61,7 +61,7 @@ impl Bench {
     }
 
     /// A node with what its disk held, in the cluster of the database file.
-    pub(super) fn started(database: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
+    pub(super) fn started(state: StartState, recovered: RecoveredLog, limits: Limits) -> Self {
         let config = NodeConfig {
             has_peer_tls: false,
             limits,
@@ -69,12 +69,12 @@ impl Bench {
         };
         let report = LogReport { credit_bytes: PLENTY, segment_bytes: 1 << 20, ..LogReport::default() };
         Self {
-            node: Node::new(config, database, recovered, &report),
+            node: Node::new(config, state, recovered, &report),
             report,
             tokens: 0,
             reply_tos: 0,
             full_peers: Vec::new(),
-            unfit_peers: Vec::new(),
+            ineligible_peers: Vec::new(),
             client_responses: Vec::new(),
             forward_responses: Vec::new(),
             peer_responses: Vec::new(),
@@ -85,8 +85,8 @@ impl Bench {
             wanted_credit_bytes: None,
             unfinished: false,
             snapshot: None,
-            kept_files: None,
-            load_database: None,
+            retained_snapshots: None,
+            load_snapshot: None,
             long_entry: None,
             transfers: Vec::new(),
             replaced: None,
@@ -117,8 +117,8 @@ impl Bench {
         self.wanted_credit_bytes = effects.wanted_credit_bytes.or(self.wanted_credit_bytes);
         self.unfinished = effects.unfinished;
         self.snapshot = effects.snapshot.or(self.snapshot.take());
-        self.kept_files = effects.kept_files.or(self.kept_files.take());
-        self.load_database = effects.load_database.or(self.load_database);
+        self.retained_snapshots = effects.retained_snapshots.or(self.retained_snapshots.take());
+        self.load_snapshot = effects.load_snapshot.or(self.load_snapshot);
         self.long_entry = effects.long_entry.or(self.long_entry.take());
         self.transfers.extend(effects.transfers);
         if effects.replaced.is_some() {
@@ -141,7 +141,7 @@ impl Bench {
         self.turn([Event::Log(self.report.clone())]);
     }
 
-    pub(super) fn room(&mut self, credit_bytes: u64, disk_full: bool) {
+    pub(super) fn report_credit(&mut self, credit_bytes: u64, disk_full: bool) {
         self.report.credit_bytes = credit_bytes;
         self.report.disk_full = disk_full;
         self.turn([Event::Log(self.report.clone())]);
@@ -305,7 +305,7 @@ impl Bench {
             term: request.term,
             request_id: request.request_id,
             read_round: request.read_round,
-            can_lead: !self.unfit_peers.contains(&from),
+            can_lead: !self.ineligible_peers.contains(&from),
             disk_full: self.full_peers.contains(&from),
             result,
         });
@@ -320,8 +320,8 @@ fn configured(members: &[NodeId]) -> Vec<Member> {
 
 /// The handshake of a node with this feature level.
 pub(super) fn handshake(from: NodeId, feature_level: u32) -> Event {
-    let introduction = Introduction { feature_level, has_peer_tls: true, ..Introduction::default() };
-    Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
+    let handshake_info = HandshakeInfo { feature_level, has_peer_tls: true, ..HandshakeInfo::default() };
+    Event::Handshake { from, handshake_info, watermark: DiskWatermark::default() }
 }
 
 /// What recovery returns for a log with these entries.
@@ -366,7 +366,7 @@ pub(super) fn store_at(index: u64) -> Store {
 /// those up to `committed` were known to be committed.
 pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), committed: u64) -> Bench {
     let newest = files.first().copied().unwrap_or(0);
-    let database = StartState {
+    let state = StartState {
         store: store_at(newest),
         membership: Membership::first(&configured(members)),
         files: files.iter().map(|index| info(id(*index))).collect(),
@@ -380,7 +380,7 @@ pub(super) fn with_files(members: &[NodeId], files: &[u64], log: (u64, u64), com
         replay: (newest + 1..=last).map(nth).collect(),
         ..recovered(1, &entries)
     };
-    Bench::started(database, recovered, Limits::default())
+    Bench::started(state, recovered, Limits::default())
 }
 
 pub(super) fn alone() -> Bench {
@@ -399,8 +399,8 @@ pub(super) fn alone_within(limits: Limits) -> Bench {
     bench
 }
 
-pub(super) fn of_three() -> Bench {
-    Bench::of(&[N1, N2, N3])
+pub(super) fn three_nodes() -> Bench {
+    Bench::new(&[N1, N2, N3])
 }
 
 pub(super) fn set(key: &str, value: &str) -> ClientRequest {

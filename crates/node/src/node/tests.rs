@@ -1,17 +1,17 @@
 //! How a node handles the events that come in.
 
 mod apply;
-mod deletion_expiry;
 mod handover;
 mod identity;
 mod install;
 mod leases;
+mod log_space;
 mod peers;
 mod reconfiguration;
 mod replication;
-mod room;
 mod snapshots;
 mod stale_directory;
+mod tombstone_expiry;
 
 use bytes::Bytes;
 use lograft_kv::Effect;
@@ -34,7 +34,7 @@ fn pitfall_14_a_node_alone_acknowledges_only_what_is_durable() {
 
 #[test]
 fn linearizable_reads_of_a_turn_share_one_round() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.messages.clear();
     let tokens: Vec<_> = (0..4).map(|_| bench.token()).collect();
@@ -54,8 +54,8 @@ fn linearizable_reads_of_a_turn_share_one_round() {
 }
 
 #[test]
-fn a_serializable_read_asks_nobody() {
-    let mut bench = of_three();
+fn a_serializable_read_is_served_locally() {
+    let mut bench = three_nodes();
     let token = bench.ask(get("k", Consistency::Serializable));
     assert!(matches!(
         bench.response_to(token),
@@ -66,7 +66,7 @@ fn a_serializable_read_asks_nobody() {
 
 #[test]
 fn a_waiter_outlives_a_lost_leadership() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
     let token = bench.ask(set("a", "1"));
@@ -80,7 +80,7 @@ fn a_waiter_outlives_a_lost_leadership() {
 
 #[test]
 fn pitfall_51_a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let token = bench.token();
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 200 }]);
@@ -90,7 +90,7 @@ fn pitfall_51_a_write_in_the_log_that_times_out_has_an_unknown_outcome() {
 
 #[test]
 fn pitfall_76_a_node_that_was_busy_or_asleep_starts_no_election() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     bench.persist();
     for _ in 0..5 {
@@ -103,7 +103,7 @@ fn pitfall_76_a_node_that_was_busy_or_asleep_starts_no_election() {
 
 #[test]
 fn without_a_leader_a_write_waits_and_then_was_not_applied() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let token = bench.token();
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 200 }]);
     bench.ticks(19);
@@ -116,7 +116,7 @@ fn without_a_leader_a_write_waits_and_then_was_not_applied() {
 
 #[test]
 fn a_follower_forwards_and_answers_with_the_leaders_outcome_once_it_has_applied_it() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let token = bench.ask(set("a", "1"));
     assert!(bench.forwards.is_empty(), "there is no leader");
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
@@ -133,8 +133,8 @@ fn a_follower_forwards_and_answers_with_the_leaders_outcome_once_it_has_applied_
 }
 
 #[test]
-fn what_waits_for_a_silent_leader_is_taken_back_as_soon_as_another_one_leads() {
-    let mut bench = of_three();
+fn requests_forwarded_to_a_silent_leader_are_taken_back_once_another_node_leads() {
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, lograft_types::level::CURRENT)]);
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let write = bench.ask(set("a", "1"));
@@ -149,15 +149,15 @@ fn what_waits_for_a_silent_leader_is_taken_back_as_soon_as_another_one_leads() {
 }
 
 #[test]
-fn a_leader_that_has_handed_over_still_answers_what_was_forwarded_to_it() {
-    let mut bench = of_three();
+fn a_leader_that_has_handed_over_still_answers_forwarded_requests() {
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, lograft_types::level::CURRENT)]);
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let write = bench.ask(set("a", "1"));
     let forward = bench.forwards.pop().expect("a forward");
     bench.peer(N3, append(N3, 2, (0, 0), Vec::new(), 0));
     bench.ticks(60);
-    bench.turn([Event::Heard { from: N3 }]);
+    bench.turn([Event::PeerActivity { from: N3 }]);
     bench.turn([Event::ForwardDone { id: forward.id, result: Err(ForwardFailure::NotTaken) }]);
     bench.ticks(1);
     assert_eq!(bench.response_to(write), None);
@@ -177,7 +177,7 @@ fn applied_by_the_leader_only(bench: &mut Bench, timeout_ms: u64) -> ClientToken
 
 #[test]
 fn a_write_that_the_leader_has_applied_never_fails_at_a_follower_that_lags() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = applied_by_the_leader_only(&mut bench, 200);
     bench.ticks(20);
@@ -186,7 +186,7 @@ fn a_write_that_the_leader_has_applied_never_fails_at_a_follower_that_lags() {
 
 #[test]
 fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_flush_is_stuck() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let early = applied_by_the_leader_only(&mut bench, 5000);
     while !bench.node.raft().is_stuck() {
@@ -202,7 +202,7 @@ fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_flush_
 
 #[test]
 fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_disk_is_full() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     bench.persist();
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 0 }]);
@@ -212,8 +212,8 @@ fn a_write_that_the_leader_has_applied_does_not_wait_for_a_follower_whose_disk_i
 }
 
 #[test]
-fn the_leader_has_the_time_that_is_left() {
-    let mut bench = of_three();
+fn a_forwarded_request_carries_its_remaining_timeout() {
+    let mut bench = three_nodes();
     let token = bench.token();
     bench.turn([Event::Client { token, request: set("a", "1"), timeout_ms: 500 }]);
     bench.ticks(30);
@@ -223,7 +223,7 @@ fn the_leader_has_the_time_that_is_left() {
 
 #[test]
 fn a_write_that_the_leader_did_not_take_is_sent_again_at_the_next_tick() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = bench.ask(set("a", "1"));
     let first = bench.forwards.pop().expect("a forward");
@@ -244,7 +244,7 @@ fn a_write_that_the_leader_did_not_take_is_sent_again_at_the_next_tick() {
 
 #[test]
 fn pitfall_50_a_follower_reads_at_the_leaders_index_only_when_it_has_applied_it() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
     bench.persist();
     let token = bench.ask(get("a", Consistency::Linearizable));
@@ -262,8 +262,8 @@ fn pitfall_50_a_follower_reads_at_the_leaders_index_only_when_it_has_applied_it(
 }
 
 #[test]
-fn a_confirmed_read_that_times_out_tells_that_this_node_is_behind() {
-    let mut bench = of_three();
+fn a_confirmed_read_that_times_out_reports_that_this_node_is_behind() {
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, payload("a", "1"))], 0));
     bench.persist();
     let token = bench.token();
@@ -281,7 +281,7 @@ fn a_confirmed_read_that_times_out_tells_that_this_node_is_behind() {
 
 #[test]
 fn pitfall_25_whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let ask = |bench: &mut Bench, request: ClientRequest| {
         let token = bench.token();
         bench.turn([Event::Client { token, request, timeout_ms: 50 }]);
@@ -329,8 +329,8 @@ fn pitfall_25_whatever_a_request_waits_for_it_leaves_no_trace_when_it_times_out(
 }
 
 #[test]
-fn a_leader_that_commits_nothing_begins_only_so_many_rounds_of_confirmation() {
-    let mut bench = of_three();
+fn a_leader_that_commits_nothing_bounds_its_confirmation_rounds() {
+    let mut bench = three_nodes();
     bench.elect_without_commit();
     for _ in 0..1100 {
         bench.ask(get("a", Consistency::Linearizable));
@@ -344,8 +344,8 @@ fn a_leader_that_commits_nothing_begins_only_so_many_rounds_of_confirmation() {
 }
 
 #[test]
-fn a_node_that_does_not_lead_turns_forwarded_requests_away() {
-    let mut bench = of_three();
+fn a_node_that_does_not_lead_rejects_forwarded_requests() {
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = ForwardToken(1);
     let request = ForwardRequest::Write(payload("a", "1"));
@@ -356,8 +356,8 @@ fn a_node_that_does_not_lead_turns_forwarded_requests_away() {
 }
 
 #[test]
-fn what_peers_asked_of_a_leader_is_turned_away_even_if_it_led_for_a_part_of_a_turn_only() {
-    let mut bench = of_three();
+fn forwarded_requests_are_rejected_if_leadership_is_lost_within_the_turn() {
+    let mut bench = three_nodes();
     let term = bench.ask_for_votes();
     let elected = RequestVoteResponse { term, granted: true, pre_vote: false };
     let envelope = Envelope { cluster: CLUSTER, from: N2, to: N1, incarnation: 0 };
@@ -380,7 +380,7 @@ fn what_peers_asked_of_a_leader_is_turned_away_even_if_it_led_for_a_part_of_a_tu
 fn pitfall_93_a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_send() {
     let limits = Limits { max_key_bytes: 4, max_value_bytes: 4, ..Limits::default() };
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
-    bench.room(16 << 20, false);
+    bench.report_credit(16 << 20, false);
     let entry = entry(1, 1, payload("longer", &"x".repeat(3 << 20)));
     assert_eq!(bench.peer(N2, append(N2, 1, (0, 0), vec![entry.clone()], 0)), None);
     assert_eq!(bench.node.raft().last(), entry.id);
@@ -388,7 +388,7 @@ fn pitfall_93_a_leaders_entry_may_be_larger_than_what_clients_of_this_node_may_s
 
 #[test]
 fn pitfall_97_a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_status() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let losses =
         |bench: &Bench| bench.node.status().members.iter().map(|member| member.losses).collect::<Vec<_>>();
@@ -406,8 +406,8 @@ fn pitfall_97_a_member_that_lost_what_it_had_acknowledged_is_counted_in_the_stat
 }
 
 #[test]
-fn a_leader_that_takes_nothing_is_asked_with_one_write_a_tick() {
-    let mut bench = of_three();
+fn a_leader_that_rejects_forwards_is_probed_with_one_write_per_tick() {
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let tokens: Vec<_> = (0..20).map(|number| bench.ask(set("a", &number.to_string()))).collect();
     assert_eq!(bench.forwards.len(), 20, "a leader is asked at once");
@@ -443,14 +443,14 @@ fn a_leader_that_takes_nothing_is_asked_with_one_write_a_tick() {
 
 #[test]
 fn pitfall_35_messages_that_are_not_for_this_node_change_nothing_and_are_counted() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let ours = Envelope { cluster: CLUSTER, from: N2, to: N1, incarnation: 0 };
     let request = append(N2, 9, (0, 0), Vec::new(), 0);
     let elsewhere = Envelope { cluster: ClusterId::new(1), ..ours };
     let refusal = bench.peer_in(elsewhere, request.clone());
     assert_eq!(refusal, Some(Refusal::OtherCluster { ours: CLUSTER, theirs: ClusterId::new(1) }));
     let refusal = bench.peer_in(Envelope { to: N3, ..ours }, request.clone());
-    assert_eq!(refusal, Some(Refusal::OtherAddressee { ours: N1, theirs: N3 }));
+    assert_eq!(refusal, Some(Refusal::OtherRecipient { ours: N1, theirs: N3 }));
     let refusal = bench.peer_in(Envelope { from: N1, ..ours }, request);
     assert_eq!(refusal, Some(Refusal::ImpossibleSender(N1)));
     assert_eq!(bench.node.raft().term(), Term::ZERO, "no term was looked at");
@@ -459,25 +459,25 @@ fn pitfall_35_messages_that_are_not_for_this_node_change_nothing_and_are_counted
 }
 
 #[test]
-fn pitfall_24_entries_that_are_no_piece_of_one_log_are_refused() {
-    let mut bench = of_three();
+fn pitfall_24_entries_out_of_sequence_are_refused() {
+    let mut bench = three_nodes();
     let any = |term, index| entry(term, index, payload("k", "v"));
     let gap = vec![any(1, 1), any(1, 3)];
     let back = vec![any(2, 1), any(1, 2)];
     let above = vec![any(4, 1)];
     for entries in [gap, back, above] {
         let refusal = bench.peer(N2, append(N2, 3, (0, 0), entries, 0));
-        assert!(matches!(refusal, Some(Refusal::NoSequence { .. })), "{refusal:?}");
+        assert!(matches!(refusal, Some(Refusal::OutOfSequence { .. })), "{refusal:?}");
     }
     let half_an_origin = bench.peer(N2, append(N2, 3, (1, 0), Vec::new(), 0));
-    assert!(matches!(half_an_origin, Some(Refusal::NoSequence { .. })));
+    assert!(matches!(half_an_origin, Some(Refusal::OutOfSequence { .. })));
     assert_eq!(bench.node.raft().last(), EntryId::ORIGIN);
     assert_eq!(bench.node.raft().term(), Term::ZERO);
 }
 
 #[test]
 fn pitfall_66_numbers_that_no_cluster_reaches_are_refused() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let refusal = bench.peer(N2, append(N2, u64::MAX, (0, 0), Vec::new(), 0));
     assert!(matches!(refusal, Some(Refusal::ImplausibleNumber { what: "term", .. })));
     let refusal = bench.peer(N2, append(N2, 3, (1, u64::MAX), Vec::new(), 0));
@@ -494,7 +494,7 @@ fn pitfall_66_numbers_that_no_cluster_reaches_are_refused() {
 
 #[test]
 fn pitfall_66_an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let term = Term::new(u64::MAX);
     let vote = RequestVoteResponse { term, granted: false, pre_vote: false };
@@ -514,12 +514,12 @@ fn pitfall_66_an_answer_with_a_term_that_no_cluster_reaches_is_refused() {
 }
 
 #[test]
-fn pitfall_54_a_shutdown_answers_every_waiter_by_what_is_known_of_it() {
-    let mut bench = of_three();
+fn pitfall_54_a_shutdown_answers_every_waiter_with_its_known_outcome() {
+    let mut bench = three_nodes();
     bench.elect();
     let proposed = bench.ask(set("a", "1"));
     let read = bench.ask(get("a", Consistency::Linearizable));
-    bench.room(10, false);
+    bench.report_credit(10, false);
     let parked = bench.ask(set("b", "2"));
     bench.client_responses = bench.node.shut_down().client_responses;
     assert!(matches!(bench.error(proposed), Some(RequestError::UnknownOutcome { .. })));
@@ -528,7 +528,7 @@ fn pitfall_54_a_shutdown_answers_every_waiter_by_what_is_known_of_it() {
 }
 
 #[test]
-fn a_failed_log_stops_the_node_before_it_says_anything() {
+fn a_failed_log_stops_the_node_before_it_sends_anything() {
     let mut bench = alone();
     let token = bench.ask(set("a", "1"));
     bench.report.failed =

@@ -51,7 +51,7 @@ fn a_removed_file_gives_its_space_back_piece_by_piece() {
 }
 
 #[test]
-fn who_has_a_removed_file_open_reads_on() {
+fn an_open_file_stays_readable_after_removal() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     let bytes = large(&path);
@@ -63,7 +63,7 @@ fn who_has_a_removed_file_open_reads_on() {
 }
 
 #[test]
-fn a_copy_that_another_program_has_begun_is_whole() {
+fn removal_does_not_truncate_a_file_that_another_process_is_copying() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     let bytes = large(&path);
@@ -87,7 +87,7 @@ fn a_mapped_file_that_is_removed_keeps_its_size() {
 }
 
 #[test]
-fn a_file_with_another_name_stays_whole() {
+fn a_hard_linked_file_is_not_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let (path, other) = (dir.path().join("f"), dir.path().join("a copy of the administrator"));
     let bytes = large(&path);
@@ -97,7 +97,7 @@ fn a_file_with_another_name_stays_whole() {
 }
 
 #[test]
-fn a_file_that_is_being_freed_counts_as_gone_and_one_that_others_have_locked_does_not() {
+fn a_file_being_freed_is_not_found_but_a_locked_file_opens() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("f");
     fs::write(&path, b"x").unwrap();

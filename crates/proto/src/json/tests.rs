@@ -20,7 +20,7 @@ const PARTS: [(&str, &str); 3] = [
 #[track_caller]
 fn assert_written(document: &impl Serialize, expected: &str) {
     let expected: String = expected.lines().map(str::trim_start).collect();
-    let expected = PARTS.iter().fold(expected, |text, (word, part)| text.replace(word, part));
+    let expected = PARTS.iter().fold(expected, |text, (placeholder, part)| text.replace(placeholder, part));
     assert_eq!(serde_json::to_string(document).unwrap(), expected);
 }
 
@@ -95,7 +95,14 @@ fn watch() -> v1::WatchResponse {
         v1::Event { r#type: v1::event::Type::Delete.into(), kv: Some(kv()), prev_kv: Some(kv()) },
     ];
     let position = "p".into();
-    v1::WatchResponse { header: HEADER, events, net: true, complete_revision: 4, restart: true, position }
+    v1::WatchResponse {
+        header: HEADER,
+        events,
+        coalesced: true,
+        complete_revision: 4,
+        restart: true,
+        position,
+    }
 }
 
 #[test]
@@ -108,7 +115,7 @@ fn a_deleted_key_has_no_value_but_had_one() {
         &watch(),
         r#"{HEADER,"events":[{"type":"SET","kv":TEXT},
            {"type":"DELETE","kv":{"key":"a","create_revision":1,"mod_revision":2,"version":3},"prev_kv":TEXT}],
-           "net":true,"complete_revision":4,"restart":true,"position":"p"}"#,
+           "coalesced":true,"complete_revision":4,"restart":true,"position":"p"}"#,
     );
 }
 
@@ -150,10 +157,10 @@ fn an_unknown_leader_is_absent() {
     assert_written(&v1::MemberChangeResponse { header, ..Default::default() }, empty);
     let full = r#"{HEADER,"members":[
         {"id":"2","name":"","peer_urls":[],"client_urls":[],"match_index":0,"progress":"","learner":false,
-         "incarnation":"8","pinned":false,"added_index":0,"feature_level":0,"losses":0,"leaving":false,
+         "incarnation":"8","pinned":false,"added_index":0,"feature_level":0,"data_loss_count":0,"leaving":false,
          "no_auto_promote":false,"waits_for":"w","copy_urls":["c"]},
         {"id":"0","name":"","peer_urls":[],"client_urls":[],"match_index":0,"progress":"","learner":false,
-         "incarnation":"0","pinned":false,"added_index":0,"feature_level":0,"losses":0,"leaving":false,
+         "incarnation":"0","pinned":false,"added_index":0,"feature_level":0,"data_loss_count":0,"leaving":false,
          "no_auto_promote":false}],"leader_id":"2","last_index":9}"#;
     assert_written(&v1::MemberListResponse { header, members: members(), leader_id: 2, last_index: 9 }, full);
     assert_written(
@@ -168,7 +175,7 @@ fn an_unknown_leader_is_absent() {
 
 fn status() -> v1::StatusResponse {
     let latency = |stage: &str, p99_us| v1::StageLatency { stage: stage.into(), p99_us };
-    let port = v1::PortStatus { of: "peers".into(), tls: true, certificate_expires: 5, ca_expires: 0 };
+    let port = v1::PortStatus { audience: "peers".into(), tls: true, certificate_expires: 5, ca_expires: 0 };
     v1::StatusResponse {
         header: HEADER,
         leader_id: 2,
@@ -184,9 +191,9 @@ fn a_status_has_its_latencies_by_stage() {
         &status(),
         r#"{HEADER,"name":"","version":"","role":"","leader_id":"2","first_index":0,"last_index":0,"commit_index":0,
            "applied_index":0,"state_hash":"","members":[],"persisted_index":0,"keys":0,"log_size_bytes":0,
-           "pending_requests":0,"refused_messages":0,"disk_full":false,"database_index":0,"database_size_bytes":0,
+           "pending_requests":0,"refused_messages":0,"disk_full":false,"snapshot_index":0,"snapshot_size_bytes":0,
            "all_pinned":false,"configuration_index":0,
-           "ports":[{"of":"peers","tls":true,"certificate_expires":5},{"of":"","tls":false}],
+           "ports":[{"audience":"peers","tls":true,"certificate_expires":5},{"audience":"","tls":false}],
            "warnings":[],"leases":0,"p99_us":{"flush":2,"mailbox":1},"clock_ms":0,"disk_stuck":false,
            "feature_level":0}"#,
     );
@@ -200,7 +207,7 @@ fn a_status_has_its_latencies_by_stage() {
 
 fn auth() -> v1::ShowAuthResponse {
     let binary =
-        v1::KeyRight { prefix_bytes: Bytes::from_static(b"\xff"), write: true, ..Default::default() };
+        v1::KeyPermission { prefix_bytes: Bytes::from_static(b"\xff"), write: true, ..Default::default() };
     let quota = Some(v1::Resources { keys: 1, ..Default::default() });
     let role =
         v1::Role { name: "app".into(), keys: vec![Default::default(), binary], quota, ..Default::default() };
@@ -251,14 +258,14 @@ fn a_transaction_is_read_into_its_message() {
 }
 
 #[track_caller]
-fn assert_refused<T: DeserializeOwned + fmt::Debug>(json: &str, said: &str) {
+fn assert_refused<T: DeserializeOwned + fmt::Debug>(json: &str, message: &str) {
     let error = serde_json::from_str::<T>(json).expect_err(json).to_string();
-    assert!(error.contains(said), "{json}: {error}");
+    assert!(error.contains(message), "{json}: {error}");
 }
 
 #[test]
 fn what_a_client_cannot_have_meant_is_refused() {
-    for (operation, said) in [
+    for (operation, message) in [
         (r#"{}"#, "expected one of `set`, `delete`"),
         (r#"{"put":{}}"#, "unknown variant `put`"),
         (r#"{"get":{},"list":{}}"#, "more than one op"),
@@ -277,15 +284,15 @@ fn what_a_client_cannot_have_meant_is_refused() {
         (r#"{"txn":{"if_lease":null}}"#, "an id: a number"),
         (r#"{"txn":{"compare":[{"value":"","version":1}]}}"#, "more than one operand"),
     ] {
-        assert_refused::<v1::Op>(operation, said);
+        assert_refused::<v1::Op>(operation, message);
     }
     assert_refused::<v1::TxnRequest>(&r#"{"success":[{"txn":"#.repeat(1000), "recursion limit");
-    for (change, said) in [
+    for (change, message) in [
         (r#"{"set_user":{}}"#, "missing field `name`"),
         (r#"{"add_token":{"sha256":"ab"}}"#, "missing field `user`"),
         (r#"{"add_token":{"user":"ann","sha256":"ab","expires_s":1}}"#, "unknown field `expires_s`"),
         (r#"{"remove_token":{"sha256":"ab","expires_in_s":1}}"#, "unknown field `expires_in_s`"),
     ] {
-        assert_refused::<v1::ChangeAuthRequest>(change, said);
+        assert_refused::<v1::ChangeAuthRequest>(change, message);
     }
 }

@@ -64,7 +64,7 @@ fn messages_are_filled_within_both_bounds() {
 }
 
 #[test]
-fn pitfall_21_a_flush_says_nothing_of_what_came_in_the_place_of_its_entries() {
+fn pitfall_21_a_flush_does_not_cover_entries_that_replaced_its_own() {
     let mut log = log(&[]);
     for index in 6..=8 {
         log.append(entry(3, index), WriteSeq::new(1));
@@ -110,8 +110,8 @@ fn pitfall_40_nothing_is_durable_until_the_write_of_a_new_log_start_is() {
     log.reset(id(4, 20), (LogIndex::new(20), voter(2)), WriteSeq::new(2));
     log.append(entry(5, 21), WriteSeq::new(3));
     assert_eq!((log.log_start(), log.last(), log.persisted()), (id(4, 20), id(5, 21), LogIndex::ZERO));
-    let rests_on = [3, 20, 21].map(|index| log.durable_with(LogIndex::new(index)).get());
-    assert_eq!(rests_on, [2, 2, 3], "an entry that the file covers rests on the log start");
+    let depends_on = [3, 20, 21].map(|index| log.durable_with(LogIndex::new(index)).get());
+    assert_eq!(depends_on, [2, 2, 3], "an entry that the file covers rests on the log start");
     log.persist(WriteSeq::new(1));
     assert_eq!(log.persisted(), LogIndex::ZERO, "the older flush was of the older log");
     log.persist(WriteSeq::new(2));
@@ -157,7 +157,7 @@ fn the_first_configuration_is_not_dropped() {
 
 /// A step of a log or its disk.
 #[derive(Clone, Debug)]
-enum Act {
+enum Operation {
     Append(u64),
     ReplaceFrom(u64, u64),
     Flush(u64),
@@ -165,13 +165,13 @@ enum Act {
     Reset(u64),
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn operation() -> impl Strategy<Value = Operation> {
     prop_oneof![
-        3 => (1_u64..4).prop_map(Act::Append),
-        3 => (0_u64..8, 1_u64..4).prop_map(|(back, count)| Act::ReplaceFrom(back, count)),
-        3 => (0_u64..4).prop_map(Act::Flush),
-        2 => (0_u64..4).prop_map(Act::Compact),
-        1 => (0_u64..4).prop_map(Act::Reset),
+        3 => (1_u64..4).prop_map(Operation::Append),
+        3 => (0_u64..8, 1_u64..4).prop_map(|(back, count)| Operation::ReplaceFrom(back, count)),
+        3 => (0_u64..4).prop_map(Operation::Flush),
+        2 => (0_u64..4).prop_map(Operation::Compact),
+        1 => (0_u64..4).prop_map(Operation::Reset),
     ]
 }
 
@@ -195,7 +195,7 @@ struct Model {
 
 impl Model {
     fn id(&self, index: usize) -> EntryId {
-        index.checked_sub(1).map_or(EntryId::ORIGIN, |place| id(self.entries[place].0, index as u64))
+        index.checked_sub(1).map_or(EntryId::ORIGIN, |position| id(self.entries[position].0, index as u64))
     }
 
     fn durable(&self) -> usize {
@@ -243,8 +243,8 @@ impl Model {
         prop_assert_eq!(log.persisted().get(), self.durable() as u64);
         for index in 0..=self.entries.len() {
             let at = LogIndex::new(index as u64);
-            let rests_on = self.entries[self.start..index.max(self.start)].last();
-            let write = rests_on.map_or(self.start_write, |&(_, write)| write);
+            let depends_on = self.entries[self.start..index.max(self.start)].last();
+            let write = depends_on.map_or(self.start_write, |&(_, write)| write);
             prop_assert_eq!(
                 log.durable_with(at).get(),
                 if index == 0 || write <= self.flushed { 0 } else { write }
@@ -273,14 +273,14 @@ impl Default for Model {
 proptest! {
     /// Compares the log with a model that remembers which write brought each entry.
     #[test]
-    fn the_log_agrees_with_a_list(acts in prop::collection::vec(act(), 0..40)) {
+    fn the_log_agrees_with_a_list(operations in prop::collection::vec(operation(), 0..40)) {
         let mut log = LogView::new(EntryId::ORIGIN, [(LogIndex::ZERO, voter(1))], []);
         let mut model = Model::default();
         let mut term = 1_u64;
-        for act in acts {
-            match act {
-                Act::Append(count) => model.append(&mut log, term, count),
-                Act::ReplaceFrom(back, count) => {
+        for operation in operations {
+            match operation {
+                Operation::Append(count) => model.append(&mut log, term, count),
+                Operation::ReplaceFrom(back, count) => {
                     let keep = model.entries.len().saturating_sub(usize::try_from(back).unwrap());
                     let keep = keep.max(model.start);
                     if keep < model.entries.len() {
@@ -290,16 +290,16 @@ proptest! {
                     term += 1;
                     model.append(&mut log, term, count);
                 }
-                Act::Flush(behind) => {
+                Operation::Flush(behind) => {
                     model.flushed = model.flushed.max(model.write.saturating_sub(behind));
                     log.persist(WriteSeq::new(model.flushed));
                 }
-                Act::Compact(behind) => {
+                Operation::Compact(behind) => {
                     let through = model.durable().saturating_sub(usize::try_from(behind).unwrap());
                     log.compact(LogIndex::new(through as u64));
                     model.compact(through);
                 }
-                Act::Reset(past) => {
+                Operation::Reset(past) => {
                     term += 1;
                     let start = id(term, model.entries.len() as u64 + past);
                     if start.index > LogIndex::ZERO {

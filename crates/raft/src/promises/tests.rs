@@ -31,7 +31,7 @@ fn a_message_leaves_at_once_when_its_term_is_durable() {
 }
 
 #[test]
-fn a_message_waits_for_its_own_ground_and_for_its_term() {
+fn a_message_waits_for_its_write_and_its_term_to_be_durable() {
     let mut promises = Promises::new(hard_state(3, None));
     let mut out = Effects::default();
     promises.set_hard_state(hard_state(3, Some(2)), &mut out);
@@ -81,7 +81,7 @@ fn when_the_term_moves_on_requests_are_dropped_and_answers_refuse() {
 }
 
 #[test]
-fn pitfall_41_an_acknowledged_file_is_refused_when_the_term_moves_on() {
+fn pitfall_41_a_withheld_snapshot_ack_becomes_a_refusal_in_a_new_term() {
     let response = |term, installed| {
         let commit = lograft_types::LogIndex::new(9);
         let response = InstallSnapshotResponse { term: Term::new(term), commit, installed };

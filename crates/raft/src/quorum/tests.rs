@@ -30,7 +30,7 @@ fn some_voters() -> impl Strategy<Value = BTreeSet<u64>> {
 
 proptest! {
     #[test]
-    fn pitfall_15_what_is_reached_agrees_with_brute_force(
+    fn pitfall_15_the_quorum_index_agrees_with_brute_force(
         voters in some_voters(),
         outgoing in option::of(some_voters()),
         values in prop::array::uniform9(0_u64..6),
@@ -49,7 +49,7 @@ proptest! {
     }
 
     #[test]
-    fn pitfall_15_what_a_vote_comes_to_agrees_with_brute_force(
+    fn pitfall_15_the_vote_result_agrees_with_brute_force(
         voters in some_voters(),
         outgoing in option::of(some_voters()),
         votes in prop::array::uniform9(option::of(any::<bool>())),
@@ -93,6 +93,6 @@ fn both_sets_of_a_joint_configuration_must_agree() {
 
 #[test]
 #[should_panic(expected = "a cluster has at least one voter")]
-fn a_configuration_without_voters_makes_no_sense() {
+fn a_configuration_without_voters_panics() {
     Configuration::new([]);
 }

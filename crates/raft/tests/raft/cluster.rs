@@ -13,7 +13,7 @@ mod snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use disk::{DatabaseFile, Disk, State};
+use disk::{Disk, SnapshotFile, State};
 pub(crate) use journal::Event;
 use journal::Journal;
 use lograft_raft::{
@@ -40,7 +40,7 @@ pub(crate) struct Cluster {
     /// The hashes of the states at each index.
     states: BTreeMap<LogIndex, u64>,
     /// The database files that were written, by the last entry that they cover.
-    files: BTreeMap<EntryId, DatabaseFile>,
+    files: BTreeMap<EntryId, SnapshotFile>,
     /// Running transfers by sender and receiver, with the sender's term when each began.
     transfers: BTreeMap<(NodeId, NodeId), Term>,
     lost_transfers: BTreeSet<(NodeId, NodeId)>,
@@ -264,15 +264,15 @@ impl Cluster {
         assert!(state.raft.term() >= term_before, "terms do not go back");
         if let Some(halt) = &effects.halt {
             state.halted = Some(halt.clone());
-            self.note(Event::Halted { node: id(node), halt: halt.clone() });
+            self.record(Event::Halted { node: id(node), halt: halt.clone() });
             return effects;
         }
         if effects.changed {
             let changed = state.changed();
-            self.note(changed);
+            self.record(changed);
         }
         if let Some(installed) = effects.installed {
-            self.note(Event::Installed { node: id(node), last: installed });
+            self.record(Event::Installed { node: id(node), last: installed });
             self.install(id(node), installed, file.expect("only a file is installed"));
         }
         if let Some(write) = effects.write {
@@ -280,23 +280,23 @@ impl Cluster {
                 self.configurations.insert(id, proposed.expect("only a configuration is appended as one"));
             }
             let entries = written_entries(&write, request_entries, &sizes);
-            self.note_write(id(node), &write, &entries, log_before);
+            self.record_write(id(node), &write, &entries, log_before);
             self.nodes.get_mut(&id(node)).expect("a node").unflushed.push_back((write, entries));
         }
         if let Some(commit) = effects.committed {
-            self.note(Event::Committed { node: id(node), commit });
+            self.record(Event::Committed { node: id(node), commit });
         }
         self.check(node, &effects);
         for outgoing in effects.messages.clone() {
             self.send(id(node), outgoing);
         }
         for &peer in &effects.snapshots {
-            self.send_file(id(node), peer);
+            self.send_snapshot(id(node), peer);
         }
         for &read in &effects.reads {
             let (ReadOutcome::ReadAt { id, .. } | ReadOutcome::Lost { id }) = read;
             assert_eq!(self.reads.insert(id, read), None, "each read is answered once");
-            self.note(Event::Read(read));
+            self.record(Event::Read(read));
         }
         effects
     }
@@ -316,7 +316,7 @@ impl Cluster {
     fn post(&mut self, packet: Packet) {
         let lost = self.cut.contains(&(packet.from, packet.to));
         if self.journal.is_some() {
-            self.note(Event::Sent { packet: packet.clone(), lost });
+            self.record(Event::Sent { packet: packet.clone(), lost });
         }
         if lost {
             self.lose(&packet);
@@ -509,7 +509,7 @@ impl Cluster {
     }
 
     /// Messages from one node to another arrive again.
-    pub(crate) fn mend_one_way(&mut self, from: u64, to: u64) {
+    pub(crate) fn reconnect_one_way(&mut self, from: u64, to: u64) {
         self.cut.remove(&(id(from), id(to)));
     }
 

@@ -186,7 +186,7 @@ fn polls_back_off_up_to_the_election_timeout() {
 }
 
 #[test]
-fn a_minority_that_suspects_the_leader_elects_nobody() {
+fn a_minority_that_suspects_the_leader_cannot_replace_it() {
     for size in [3, 5] {
         let mut cluster = led_by_node_1(size);
         for node in 2..size {
@@ -206,7 +206,7 @@ fn a_minority_that_suspects_the_leader_elects_nobody() {
 }
 
 #[test]
-fn a_leader_that_is_heard_is_replaced_once_a_majority_suspects_it() {
+fn a_reachable_leader_is_replaced_once_a_majority_suspects_it() {
     let mut cluster = led_by_node_1(3);
     cluster.step(2, SUSPECT);
     cluster.run(LONG);
@@ -255,7 +255,7 @@ fn a_follower_that_suspects_its_leader_still_counts_for_its_majority() {
 }
 
 #[test]
-fn grants_of_earlier_terms_elect_nobody_in_later_rounds() {
+fn grants_of_earlier_terms_do_not_count_in_later_rounds() {
     let mut cluster = Cluster::new(5);
     for node in [1, 2, 3, 1] {
         cluster.elect(node);
@@ -282,15 +282,15 @@ fn grants_of_earlier_terms_elect_nobody_in_later_rounds() {
 }
 
 #[test]
-fn pitfall_20_votes_of_earlier_terms_elect_nobody() {
+fn pitfall_20_votes_of_earlier_terms_do_not_count() {
     let mut cluster = Cluster::new(5);
     for node in [1, 2, 3, 1] {
         cluster.elect(node);
     }
     cluster.isolate(4);
     cluster.tick(4, LONG);
-    let grant = |cluster: &mut Cluster, from, of, pre_vote| {
-        let grant = RequestVoteResponse { term: term(of), granted: true, pre_vote };
+    let grant = |cluster: &mut Cluster, from, vote_term, pre_vote| {
+        let grant = RequestVoteResponse { term: term(vote_term), granted: true, pre_vote };
         cluster.step(4, Input::Response { from: id(from), response: Response::RequestVote(grant) });
     };
     [1, 2].into_iter().for_each(|from| grant(&mut cluster, from, 5, true));

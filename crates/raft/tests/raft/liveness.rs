@@ -145,7 +145,7 @@ fn a_follower_far_behind_is_brought_up_in_bounded_messages() {
 }
 
 #[test]
-fn a_busy_answer_is_no_loss() {
+fn a_busy_response_is_not_reported_as_data_loss() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.propose(1, 4);
@@ -153,8 +153,8 @@ fn a_busy_answer_is_no_loss() {
     let refused = |packet: &crate::cluster::Packet| {
         matches!(&packet.message, Message::Request(_)) && packet.to == id(3)
     };
-    let place = cluster.network.iter().position(refused).expect("entries for node 3");
-    let packet = cluster.network.remove(place).expect("a packet");
+    let position = cluster.network.iter().position(refused).expect("entries for node 3");
+    let packet = cluster.network.remove(position).expect("a packet");
     let Message::Request(Request::AppendEntries(request)) = packet.message else { panic!() };
     let busy = lograft_raft::AppendEntriesResponse {
         term: term(1),

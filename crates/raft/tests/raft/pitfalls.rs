@@ -549,10 +549,10 @@ fn pitfall_48_an_answer_to_an_older_round_confirms_nothing() {
     cluster.elect(1);
     let first = cluster.read(1);
     let answers_to_first: Vec<Packet> = {
-        while let Some(place) =
+        while let Some(position) =
             cluster.network.iter().position(|packet| matches!(packet.message, Message::Request(_)))
         {
-            let packet = cluster.network.remove(place).expect("a packet");
+            let packet = cluster.network.remove(position).expect("a packet");
             cluster.deliver(packet);
         }
         cluster.network.drain(..).collect()
@@ -606,7 +606,7 @@ fn pitfall_53_a_deposed_leader_commits_nothing() {
 }
 
 #[test]
-fn pitfall_76_a_burst_of_ticks_disturbs_nobody() {
+fn pitfall_76_a_burst_of_ticks_is_not_disruptive() {
     let mut cluster = Cluster::new(3);
     cluster.elect(1);
     cluster.tick(3, 10 * TIMEOUT);
@@ -637,7 +637,7 @@ fn pitfall_83_nothing_but_a_pre_vote_leaves_in_a_term_that_is_not_durable() {
 }
 
 #[test]
-fn pitfall_83_votes_that_nobody_has_asked_for_yet_do_not_count() {
+fn pitfall_83_votes_not_yet_requested_do_not_count() {
     let mut cluster = Cluster::new(5);
     cluster.start_campaign(1);
     cluster.deliver_all();

@@ -66,7 +66,7 @@ impl Faults {
 
 /// The state of a run that is not part of the cluster.
 #[derive(Default)]
-struct Aside {
+struct Pending {
     steps: u32,
     /// Messages that are held up, and until which step.
     held: Vec<(u32, Packet)>,
@@ -76,7 +76,7 @@ struct Aside {
     reads: BTreeMap<ReadId, (u64, LogIndex)>,
 }
 
-impl Aside {
+impl Pending {
     fn hold(&mut self, rng: &mut Xoshiro256PlusPlus, packet: Packet) {
         self.held.push((self.steps + rng.next_u32() % 1500, packet));
     }
@@ -116,23 +116,23 @@ impl Aside {
     }
 }
 
-fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside, steps: u32) {
+fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, pending: &mut Pending, steps: u32) {
     let faults = Faults::draw(rng);
     let nodes = cluster.ids();
     for _ in 0..steps {
-        aside.release(cluster);
+        pending.release(cluster);
         let node = pick(rng, &nodes);
         match rng.next_u32() % 10 {
             0 | 1 => cluster.tick(node, 1 + rng.next_u32() % 3),
             2 => drop(cluster.propose(node, 1 + rng.next_u32() as usize % 4)),
-            3 => aside.read(cluster, node),
-            4 if chance(rng, faults.flush) => flush(cluster, rng, aside, &faults, node),
-            4 => aside.report(cluster, node),
+            3 => pending.read(cluster, node),
+            4 if chance(rng, faults.flush) => flush(cluster, rng, pending, &faults, node),
+            4 => pending.report(cluster, node),
             5 if chance(rng, faults.crash) => {
                 cluster.crash(node);
-                aside.held.retain(|(_, packet)| packet.from != id(node) || chance(rng, 50));
-                aside.unreported.remove(&node);
-                aside.reads.retain(|_, (at, _)| *at != node);
+                pending.held.retain(|(_, packet)| packet.from != id(node) || chance(rng, 50));
+                pending.unreported.remove(&node);
+                pending.reads.retain(|_, (at, _)| *at != node);
                 for &other in &nodes {
                     if chance(rng, 80) && cluster.raft(other).leader() == Some(id(node)) {
                         cluster.step(other, Input::Suspect { is_suspected: true });
@@ -142,7 +142,7 @@ fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside,
                 let commit = cluster.raft(node).commit();
                 cluster.restart_knowing(node, if chance(rng, 50) { commit } else { LogIndex::ZERO });
             }
-            5 if chance(rng, faults.depose) => depose(cluster, rng, aside, &faults),
+            5 if chance(rng, faults.depose) => depose(cluster, rng, pending, &faults),
             6 if chance(rng, faults.cut) => cluster.cut_one_way(node, pick(rng, &nodes)),
             6 if chance(rng, faults.cut) => cluster.heal(),
             7 if chance(rng, faults.cut) => {
@@ -151,10 +151,10 @@ fn chaos(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside,
             }
             8 if chance(rng, faults.compact) => compact(cluster, rng, node),
             9 if chance(rng, faults.change) => change(cluster, rng),
-            _ => deliver_badly(cluster, rng, aside, &faults),
+            _ => deliver_with_faults(cluster, rng, pending, &faults),
         }
     }
-    aside.check_reads(cluster);
+    pending.check_reads(cluster);
     cluster.assert_logs_match();
     cluster.assert_nothing_committed_is_lost();
 }
@@ -165,9 +165,9 @@ fn compact(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, node: u64) {
         return;
     }
     let raft = cluster.raft(node);
-    let most = raft.commit().min(raft.persisted_index());
+    let max_index = raft.commit().min(raft.persisted_index());
     let tail = pick(rng, &[0, 0, 1, 5, 20]);
-    cluster.compact(node, LogIndex::new(most.get().saturating_sub(tail)));
+    cluster.compact(node, LogIndex::new(max_index.get().saturating_sub(tail)));
 }
 
 /// A leader ends a change of the members, or begins one if it may: nodes come, get votes, and go.
@@ -196,56 +196,67 @@ fn change(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus) {
 }
 
 /// A flush covers some of the writes, and is reported now or later. Reports stay in order.
-fn flush(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside, faults: &Faults, node: u64) {
+fn flush(
+    cluster: &mut Cluster,
+    rng: &mut Xoshiro256PlusPlus,
+    pending: &mut Pending,
+    faults: &Faults,
+    node: u64,
+) {
     let unflushed = cluster.unflushed(node);
     if unflushed.is_empty() {
-        return aside.report(cluster, node);
+        return pending.report(cluster, node);
     }
     let last = if chance(rng, 50) { unflushed[unflushed.len() - 1] } else { pick(rng, &unflushed) };
     cluster.flush_through(node, last);
-    aside.unreported.entry(node).or_default().push_back(last);
+    pending.unreported.entry(node).or_default().push_back(last);
     if !chance(rng, faults.late) {
-        while aside.unreported.get(&node).is_some_and(|reports| !reports.is_empty()) {
-            aside.report(cluster, node);
+        while pending.unreported.get(&node).is_some_and(|reports| !reports.is_empty()) {
+            pending.report(cluster, node);
         }
     }
 }
 
 /// Isolates the leader until another one leads, and then lets it lead again. Messages to and from it in its first term
 /// are still under way.
-fn depose(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside, faults: &Faults) {
+fn depose(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, pending: &mut Pending, faults: &Faults) {
     let Some(&(leader, _)) = cluster.leaders().last() else { return };
     let nodes = cluster.ids();
     for favourite in [pick(rng, &nodes), leader] {
         let concerns = |packet: &Packet| packet.from == id(leader) || packet.to == id(leader);
         for packet in std::mem::take(&mut cluster.network) {
-            if concerns(&packet) { aside.hold(rng, packet) } else { cluster.network.push_back(packet) }
+            if concerns(&packet) { pending.hold(rng, packet) } else { cluster.network.push_back(packet) }
         }
         for &node in &nodes {
             cluster.tick(node, TIMEOUT);
         }
         cluster.tick(favourite, LONG);
         for _ in 0..20 {
-            deliver_badly(cluster, rng, aside, faults);
+            deliver_with_faults(cluster, rng, pending, faults);
             let node = pick(rng, &nodes);
-            flush(cluster, rng, aside, faults, node);
+            flush(cluster, rng, pending, faults, node);
         }
     }
 }
 
-fn deliver_badly(cluster: &mut Cluster, rng: &mut Xoshiro256PlusPlus, aside: &mut Aside, faults: &Faults) {
+fn deliver_with_faults(
+    cluster: &mut Cluster,
+    rng: &mut Xoshiro256PlusPlus,
+    pending: &mut Pending,
+    faults: &Faults,
+) {
     for _ in 0..1 + rng.next_u32() % 6 {
         if cluster.network.is_empty() {
             return;
         }
-        let place =
+        let position =
             if chance(rng, faults.reorder) { rng.next_u32() as usize % cluster.network.len() } else { 0 };
-        let mut packet = cluster.network.remove(place).expect("a packet");
+        let mut packet = cluster.network.remove(position).expect("a packet");
         if chance(rng, faults.duplicate) {
             cluster.network.push_back(packet.clone());
         }
         if chance(rng, faults.hold) {
-            aside.hold(rng, packet);
+            pending.hold(rng, packet);
         } else if chance(rng, faults.loss) {
             cluster.lose(&packet);
         } else {
@@ -317,17 +328,17 @@ fn begin(seed: u64, size: u64) -> Cluster {
 fn round(seed: u64, size: u64) {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
     let mut cluster = begin(seed, size);
-    let mut aside = Aside::default();
+    let mut pending = Pending::default();
     for _ in 0..3 {
-        chaos(&mut cluster, &mut rng, &mut aside, 1000);
+        chaos(&mut cluster, &mut rng, &mut pending, 1000);
     }
     cluster.heal();
     for node in cluster.ids() {
-        while aside.unreported.get(&node).is_some_and(|reports| !reports.is_empty()) {
-            aside.report(&mut cluster, node);
+        while pending.unreported.get(&node).is_some_and(|reports| !reports.is_empty()) {
+            pending.report(&mut cluster, node);
         }
     }
-    cluster.network.extend(aside.held.drain(..).map(|(_, packet)| packet));
+    cluster.network.extend(pending.held.drain(..).map(|(_, packet)| packet));
     cluster.settle();
     let leader = loop {
         cluster.run(6 * LONG);
@@ -355,7 +366,7 @@ fn round(seed: u64, size: u64) {
             "seed {seed}: node {node}"
         );
     }
-    assert_eq!(aside.check_reads(&cluster), 0, "seed {seed}: a read was not answered");
+    assert_eq!(pending.check_reads(&cluster), 0, "seed {seed}: a read was not answered");
     cluster.assert_idle();
 }
 
@@ -372,12 +383,12 @@ fn three_nodes_stay_safe_and_recover_from_any_mix_of_faults() {
         Mark::SnapshotStale,
         Mark::SnapshotKeptSuffix,
         Mark::SnapshotDroppedLog,
-        Mark::ChangeBegun,
-        Mark::ChangeEnded,
+        Mark::ChangeStarted,
+        Mark::ChangeCompleted,
         Mark::ChangeTakenOver,
-        Mark::ConfigurationUndone,
-        Mark::OutsiderCampaigns,
-        Mark::LearnerAsks,
+        Mark::ConfigurationRolledBack,
+        Mark::NonVoterCampaigns,
+        Mark::LearnerChecksMembership,
         Mark::LeaderRetired,
     ] {
         assert!(reached[mark as usize] > 0, "no seed has reached: {}", mark.meaning());

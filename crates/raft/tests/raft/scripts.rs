@@ -22,8 +22,8 @@ scripts! {
     section_5_1_a_higher_term_makes_everyone_a_follower,
     section_5_1_a_stale_term_is_rejected,
     section_5_2_a_node_starts_as_a_follower,
-    section_5_2_a_leader_keeps_its_authority_by_heartbeats,
-    section_5_2_a_follower_that_hears_nobody_begins_an_election,
+    section_5_2_heartbeats_maintain_leadership,
+    section_5_2_a_follower_without_a_leader_starts_an_election,
     section_5_2_a_candidate_with_a_majority_leads,
     section_5_2_a_voter_votes_once_a_term,
     section_5_2_a_candidate_follows_an_elected_leader,
@@ -32,13 +32,13 @@ scripts! {
     section_5_2_two_leaders_in_a_term_make_a_node_halt,
     a_pre_vote_changes_nothing,
     nodes_of_different_terms_elect_a_leader,
-    a_node_that_was_cut_off_disturbs_nobody,
-    a_pause_and_a_burst_of_ticks_disturb_nobody,
+    a_rejoining_node_is_not_disruptive,
+    a_pause_and_a_burst_of_ticks_are_not_disruptive,
     a_leader_without_a_majority_steps_down,
-    a_leader_that_is_heard_but_hears_nobody_steps_down,
+    a_leader_that_can_send_but_not_receive_steps_down,
     a_suspected_leader_is_replaced_at_once,
     the_longer_log_campaigns_when_a_shorter_one_asks,
-    half_a_broken_link_elects_nobody,
+    a_one_way_link_failure_elects_no_new_leader,
     section_5_3_a_leader_sends_its_entries_to_all_at_once,
     section_5_3_a_majority_commits,
     section_5_3_a_majority_commits_without_the_leaders_disk,
@@ -55,7 +55,7 @@ scripts! {
     lost_messages_are_sent_again,
     a_lost_link_leads_back_to_probing,
     an_acknowledgement_from_before_a_lost_link_does_not_count,
-    a_slow_follower_holds_nobody_up,
+    a_slow_follower_does_not_delay_commits,
     a_busy_follower_is_asked_again_later,
     section_5_5_a_repeated_request_does_no_harm,
     section_5_5_messages_that_come_twice_do_no_harm,
@@ -79,28 +79,28 @@ scripts! {
     section_8_a_leader_begins_with_an_entry_of_its_own,
     section_8_a_read_is_confirmed_by_a_majority,
     reads_that_wait_share_a_round,
-    an_answer_to_an_older_round_confirms_nothing,
+    a_response_to_an_older_round_confirms_nothing,
     a_read_waits_for_the_leaders_first_entry,
     a_read_is_lost_with_its_leader,
     a_paused_leader_serves_no_read,
-    section_7_a_follower_behind_a_compaction_gets_a_file,
+    section_7_a_follower_behind_a_compaction_gets_a_snapshot,
     a_slow_follower_is_passed_by_a_compaction,
-    a_compaction_spares_who_acknowledges_enough,
-    section_7_a_log_without_the_last_entry_of_a_file_goes_whole,
-    section_7_a_log_with_the_last_entry_of_a_file_stays,
-    a_stale_file_changes_nothing,
-    entries_that_a_file_covers_are_known,
+    a_late_acknowledgement_avoids_a_snapshot,
+    section_7_a_log_that_does_not_match_a_snapshot_is_discarded,
+    section_7_a_log_that_matches_a_snapshot_is_kept,
+    a_stale_snapshot_changes_nothing,
+    entries_covered_by_a_snapshot_count_as_matching,
     an_install_waits_for_the_disk,
-    heartbeats_go_on_while_a_file_is_sent,
-    a_lost_file_is_sent_again,
-    a_file_that_the_leader_has_passed_is_followed_by_another,
-    a_leader_changes_while_a_file_is_sent,
+    heartbeats_continue_while_a_snapshot_is_sent,
+    a_lost_snapshot_is_sent_again,
+    an_outdated_snapshot_is_followed_by_another,
+    a_leader_changes_while_a_snapshot_is_sent,
     a_node_starts_with_the_commit_index_that_it_knows,
     a_leader_hands_over,
     a_leader_brings_its_successor_up_to_date_first,
     a_handover_is_given_up,
-    a_late_word_to_take_over_is_not_heeded,
-    leadership_is_handed_to_nobody_unfit,
+    a_late_timeout_now_is_ignored,
+    leadership_is_not_handed_to_an_ineligible_node,
     a_leader_with_a_full_disk_hands_over,
     a_leader_whose_flush_is_stuck_hands_over,
     a_leader_stays_if_all_disks_stall,
@@ -108,9 +108,9 @@ scripts! {
     a_successor_that_declines_is_passed_over,
     section_6_a_voter_votes_for_a_candidate_that_it_does_not_know,
     section_6_a_follower_obeys_a_leader_that_it_does_not_know,
-    section_6_a_node_that_few_know_yet_can_be_needed_to_lead,
+    section_6_a_newly_added_node_may_have_to_lead,
     section_6_a_configuration_counts_from_its_entry_on,
-    section_7_a_file_brings_its_configuration,
+    section_7_a_snapshot_carries_its_configuration,
     section_6_the_first_configuration_is_due,
     section_6_a_change_goes_through_a_joint_configuration,
     section_6_one_change_at_a_time,
@@ -120,13 +120,13 @@ scripts! {
     section_6_a_change_is_undone_with_its_entry,
     section_6_a_change_that_could_not_commit_is_refused,
     section_6_a_learner_does_not_count,
-    section_6_a_laggard_gets_no_vote,
+    section_6_a_lagging_learner_is_not_promoted,
     section_6_one_node_grows_and_shrinks_again,
     section_6_a_leader_that_leaves_ends_the_change_first,
     section_6_a_leader_that_leaves_alone_steps_down,
-    section_6_a_node_outside_is_needed_to_lead,
-    section_6_a_node_that_is_out_for_good_asks_for_no_votes,
-    section_6_a_removed_node_that_does_not_know_disturbs_nobody,
+    section_6_a_node_outside_its_configuration_may_have_to_lead,
+    section_6_a_removed_node_does_not_campaign,
+    section_6_a_node_unaware_of_its_removal_is_not_disruptive,
     an_acknowledgement_of_a_node_that_was_removed_does_not_count_for_its_successor,
     a_quorum_is_more_than_half,
     what_a_majority_has_is_committed,
@@ -155,7 +155,7 @@ fn run(test: &str) {
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the scripts are files of this test")]
-fn every_script_has_its_test_and_its_place_in_the_course() {
+fn every_script_has_a_test_and_is_listed_in_the_readme() {
     let mut found: Vec<_> = std::fs::read_dir(directory())
         .expect("the scripts are here")
         .map(|file| file.expect("a file").file_name().into_string().expect("a name in UTF-8"))
@@ -164,11 +164,11 @@ fn every_script_has_its_test_and_its_place_in_the_course() {
     found.sort();
     let mut tested: Vec<_> = NAMES.iter().map(|name| file_name(name)).collect();
     let course = std::fs::read_to_string(directory().join("README.md")).expect("the course is here");
-    let places: Vec<_> = tested.iter().map(|name| (course.find(&format!("({name})")), name)).collect();
-    for (place, name) in &places {
-        assert!(place.is_some(), "README.md does not list {name}");
+    let positions: Vec<_> = tested.iter().map(|name| (course.find(&format!("({name})")), name)).collect();
+    for (position, name) in &positions {
+        assert!(position.is_some(), "README.md does not list {name}");
     }
-    assert!(places.is_sorted(), "README.md and scripts.rs list the scripts in different orders");
+    assert!(positions.is_sorted(), "README.md and scripts.rs list the scripts in different orders");
     tested.sort();
     assert_eq!(found, tested);
 }

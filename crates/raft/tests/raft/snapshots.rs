@@ -54,20 +54,22 @@ fn state_of(cluster: &Cluster, peer: u64) -> (u64, &'static str) {
 
 /// The transfer that is under way, taken out of the network.
 fn take_transfer(cluster: &mut Cluster) -> Packet {
-    let is_file = |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
-    let place = cluster.network.iter().position(is_file).expect("a file is under way");
-    cluster.network.remove(place).expect("it is there")
+    let is_snapshot =
+        |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
+    let position = cluster.network.iter().position(is_snapshot).expect("a file is under way");
+    cluster.network.remove(position).expect("it is there")
 }
 
 /// Runs until a transfer is under way.
 fn run_to_transfer(cluster: &mut Cluster) -> Packet {
-    let is_file = |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
+    let is_snapshot =
+        |packet: &Packet| matches!(packet.message, Message::Request(Request::InstallSnapshot(_)));
     for _ in 0..LONG {
         for node in cluster.ids() {
             cluster.tick(node, 1);
         }
         for _ in 0..20 {
-            if cluster.network.iter().any(is_file) {
+            if cluster.network.iter().any(is_snapshot) {
                 return take_transfer(cluster);
             }
             cluster.deliver_one();
@@ -80,7 +82,7 @@ fn run_to_transfer(cluster: &mut Cluster) -> Packet {
 }
 
 #[test]
-fn a_follower_behind_a_compaction_is_sent_a_file_and_then_the_rest_of_the_log() {
+fn a_follower_behind_a_compaction_is_sent_a_snapshot_and_then_the_rest_of_the_log() {
     let mut cluster = behind_a_compaction();
     cluster.propose(1, 2);
     cluster.run(LONG);
@@ -91,7 +93,7 @@ fn a_follower_behind_a_compaction_is_sent_a_file_and_then_the_rest_of_the_log() 
 }
 
 #[test]
-fn pitfall_38_a_stale_file_changes_nothing_and_is_answered_with_the_commit_index() {
+fn pitfall_38_a_stale_snapshot_changes_nothing_and_is_answered_with_the_commit_index() {
     let mut cluster = Cluster::new(3);
     cluster.ask(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1, 1], 3));
     for last in [2, 3] {
@@ -106,7 +108,7 @@ fn pitfall_38_a_stale_file_changes_nothing_and_is_answered_with_the_commit_index
 }
 
 #[test]
-fn pitfall_38_a_stale_file_is_acknowledged_once_what_is_committed_is_durable() {
+fn pitfall_38_a_stale_snapshot_is_acknowledged_once_what_is_committed_is_durable() {
     let mut cluster = Cluster::new(3);
     cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 3));
     assert_eq!(cluster.raft(1).commit(), index(3));
@@ -117,7 +119,7 @@ fn pitfall_38_a_stale_file_is_acknowledged_once_what_is_committed_is_durable() {
 }
 
 #[test]
-fn pitfall_19_a_file_that_contradicts_what_is_committed_halts() {
+fn pitfall_19_a_snapshot_that_contradicts_what_is_committed_halts() {
     let mut cluster = Cluster::with_logs(&[(2, &[1, 1, 1]), (2, &[]), (2, &[])]);
     cluster.ask(2, 1, append(2, at(1, 3), &[], 3));
     assert_eq!(cluster.request(2, 1, install(2, at(2, 2))), []);
@@ -126,7 +128,7 @@ fn pitfall_19_a_file_that_contradicts_what_is_committed_halts() {
 }
 
 #[test]
-fn pitfall_39_a_log_that_has_the_last_entry_of_a_file_stays() {
+fn pitfall_39_a_log_that_has_the_last_entry_of_a_snapshot_stays() {
     let mut cluster = Cluster::with_logs(&[(2, &[1, 1, 2, 2]), (2, &[]), (2, &[])]);
     assert_eq!(cluster.ask(2, 1, install(3, at(2, 3))), installed(3, 3));
     assert_eq!(cluster.terms(1), [1, 1, 2, 2], "entry 4 may have been acknowledged");
@@ -135,7 +137,7 @@ fn pitfall_39_a_log_that_has_the_last_entry_of_a_file_stays() {
 }
 
 #[test]
-fn pitfall_39_a_kept_log_is_acknowledged_once_the_last_entry_of_the_file_is_durable() {
+fn pitfall_39_a_kept_log_is_acknowledged_once_the_last_entry_of_the_snapshot_is_durable() {
     let mut cluster = Cluster::new(3);
     cluster.request(2, 1, append(1, EntryId::ORIGIN, &[1, 1, 1], 0));
     cluster.request(2, 1, append(1, at(1, 3), &[1], 0));
@@ -149,7 +151,7 @@ fn pitfall_39_a_kept_log_is_acknowledged_once_the_last_entry_of_the_file_is_dura
 }
 
 #[test]
-fn pitfall_39_a_log_that_lacks_the_last_entry_of_a_file_goes_whole() {
+fn pitfall_39_a_log_that_lacks_the_last_entry_of_a_snapshot_is_discarded() {
     let logs: [&[u64]; 4] = [&[], &[1, 1], &[1, 1, 1, 1], &[1, 1, 1, 1, 1]];
     for log in logs {
         let mut cluster = Cluster::with_logs(&[(2, log), (2, &[]), (2, &[])]);
@@ -216,14 +218,14 @@ fn entries_that_arrive_after_the_log_was_dropped_are_known() {
 }
 
 #[test]
-fn section_5_1_a_file_from_an_old_term_is_refused() {
+fn section_5_1_a_snapshot_from_an_old_term_is_refused() {
     let mut cluster = Cluster::with_logs(&[(5, &[1]), (5, &[]), (5, &[])]);
     assert_eq!(cluster.ask(2, 1, install(4, at(4, 9))), refused(5, 0));
     assert_eq!((cluster.raft(1).leader(), cluster.terms(1)), (None, vec![1]));
 }
 
 #[test]
-fn section_5_1_a_file_from_a_leader_makes_a_follower_of_any_node() {
+fn section_5_1_a_snapshot_from_a_leader_makes_a_follower_of_any_node() {
     for role in [RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader] {
         let mut cluster = Cluster::new(3);
         match role {
@@ -245,7 +247,7 @@ fn section_5_1_a_file_from_a_leader_makes_a_follower_of_any_node() {
 }
 
 #[test]
-fn a_file_from_the_term_of_a_candidate_ends_its_campaign_and_one_from_a_second_leader_halts() {
+fn a_snapshot_from_the_term_of_a_candidate_ends_its_campaign_and_one_from_a_second_leader_halts() {
     let mut cluster = Cluster::new(3);
     cluster.start_campaign(1);
     cluster.deliver_all();
@@ -260,7 +262,7 @@ fn a_file_from_the_term_of_a_candidate_ends_its_campaign_and_one_from_a_second_l
 }
 
 #[test]
-fn pitfall_41_a_file_that_outlives_its_leader_is_refused_and_the_next_leader_sends_its_own() {
+fn pitfall_41_a_snapshot_that_outlives_its_leader_is_refused_and_the_next_leader_sends_its_own() {
     let mut cluster = behind_a_compaction();
     let old = run_to_transfer(&mut cluster);
     cluster.elect(2);
@@ -277,7 +279,7 @@ fn pitfall_41_a_file_that_outlives_its_leader_is_refused_and_the_next_leader_sen
 }
 
 #[test]
-fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_file_stays() {
+fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_snapshot_stays() {
     let mut cluster = Cluster::new(3);
     assert_eq!(cluster.request(2, 1, install(1, at(1, 5))), []);
     assert_eq!(cluster.request(3, 1, heartbeat(2)), []);
@@ -291,7 +293,7 @@ fn pitfall_41_a_promise_that_waits_is_refused_in_a_later_term_and_the_file_stays
 }
 
 #[test]
-fn pitfall_41_two_files_in_quick_succession_leave_the_newer_one() {
+fn pitfall_41_two_snapshots_in_quick_succession_leave_the_newer_one() {
     for files in [[4, 6], [6, 4]] {
         let mut cluster = Cluster::new(3);
         for last in files {
@@ -307,7 +309,7 @@ fn pitfall_41_two_files_in_quick_succession_leave_the_newer_one() {
 }
 
 #[test]
-fn pitfall_43_a_follower_converges_while_the_log_moves_on_faster_than_files_arrive() {
+fn pitfall_43_a_follower_converges_while_the_log_moves_on_faster_than_snapshots_arrive() {
     let mut cluster = behind_a_compaction();
     for _ in 0..5 {
         let file = run_to_transfer(&mut cluster);
@@ -340,7 +342,7 @@ fn pitfall_46_a_transfer_that_ends_early_is_asked_for_again() {
 }
 
 #[test]
-fn pitfall_46_receivers_and_senders_that_die_leave_nobody_waiting() {
+fn pitfall_46_a_crashed_sender_or_receiver_does_not_stall_replication() {
     let mut cluster = behind_a_compaction();
     let file = run_to_transfer(&mut cluster);
     cluster.crash(3);
@@ -360,7 +362,7 @@ fn pitfall_46_receivers_and_senders_that_die_leave_nobody_waiting() {
 }
 
 #[test]
-fn a_failure_of_an_earlier_term_says_nothing_of_the_transfer_of_this_one() {
+fn a_transfer_failure_from_an_earlier_term_is_ignored() {
     let mut cluster = behind_a_compaction();
     run_to_transfer(&mut cluster);
     let effects = cluster.step(1, Input::SnapshotFailed { to: id(3), term: term(0) });
@@ -371,7 +373,7 @@ fn a_failure_of_an_earlier_term_says_nothing_of_the_transfer_of_this_one() {
 }
 
 #[test]
-fn an_answer_of_an_earlier_term_or_an_impossible_one_tells_a_leader_nothing() {
+fn a_stale_or_impossible_install_response_is_ignored() {
     let mut cluster = behind_a_compaction();
     run_to_transfer(&mut cluster);
     cluster.step(1, Input::Response { from: id(3), response: installed(0, 6) });
@@ -383,7 +385,7 @@ fn an_answer_of_an_earlier_term_or_an_impossible_one_tells_a_leader_nothing() {
 }
 
 #[test]
-fn a_leader_keeps_its_authority_while_a_file_is_sent() {
+fn a_leader_stays_leader_while_a_snapshot_is_sent() {
     let mut cluster = behind_a_compaction();
     cluster.isolate(2);
     let file = run_to_transfer(&mut cluster);
@@ -397,7 +399,7 @@ fn a_leader_keeps_its_authority_while_a_file_is_sent() {
 }
 
 #[test]
-fn pitfall_97_a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_file() {
+fn pitfall_97_a_follower_that_lost_what_it_acknowledged_is_reported_and_sent_a_snapshot() {
     // The leader has dropped some of the entries that the follower acknowledged, or all of them, or even more.
     for through in [4, 6, 8] {
         let mut cluster = Cluster::new(3);
@@ -491,7 +493,7 @@ fn pitfall_29_a_configuration_counts_when_appended_and_is_rolled_back_with_its_e
 }
 
 #[test]
-fn pitfall_37_an_installed_file_brings_its_configuration_and_no_older_one_survives() {
+fn pitfall_37_an_installed_snapshot_brings_its_configuration_and_no_older_one_survives() {
     let mut cluster = Cluster::new(4);
     cluster.configurations.insert(at(1, 2), voters(&[1, 2]));
     cluster.configurations.insert(at(1, 5), voters(&[1, 3, 4]));
@@ -518,7 +520,7 @@ fn pitfall_37_an_installed_file_brings_its_configuration_and_no_older_one_surviv
 }
 
 #[test]
-fn pitfall_37_the_configuration_of_a_dropped_prefix_goes_along_with_the_file() {
+fn pitfall_37_the_configuration_of_a_dropped_prefix_goes_along_with_the_snapshot() {
     let mut cluster = Cluster::with_logs(&[(1, &[1, 1, 1]), (1, &[1, 1, 1]), (1, &[])]);
     let learner = voters(&[1, 2, 3]).with_learners([id(9)]);
     cluster.configurations.insert(at(1, 2), learner.clone());

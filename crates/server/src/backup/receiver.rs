@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use lograft_os::{Os, ReadFile};
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseError, DatabaseFile};
+use lograft_storage::snapshot::{SnapshotError, SnapshotFile};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use lograft_actor::snapshot_files::load_threads;
@@ -60,7 +60,7 @@ pub enum BackupError {
     },
     /// What arrived is not a database file.
     #[error("what arrived is not a backup: {0}")]
-    Invalid(DatabaseError),
+    Invalid(SnapshotError),
     /// The disk failed.
     #[error("cannot {action} {path}: {source}")]
     Io {
@@ -191,12 +191,12 @@ impl IncomingBackup {
     ///
     /// # Errors
     /// See [`BackupError`]. Nothing is left.
-    pub fn finish(mut self) -> Result<DatabaseFile<HostOs>, BackupError> {
+    pub fn finish(mut self) -> Result<SnapshotFile<HostOs>, BackupError> {
         self.arrived.finish()?;
         self.file.sync_all().map_err(io_error("sync", &self.temporary))?;
         let cached = HostOs.open(&self.temporary).map_err(io_error("open", &self.temporary))?;
         cached.sync_and_drop_cache().map_err(io_error("sync", &self.temporary))?;
-        let file = DatabaseFile::open(&HostOs, &self.temporary, None).map_err(BackupError::Invalid)?;
+        let file = SnapshotFile::open(&HostOs, &self.temporary, None).map_err(BackupError::Invalid)?;
         lograft_node::verify(&file, load_threads()).map_err(BackupError::Invalid)?;
         rename_without_replacing(&self.temporary, &self.path)?;
         self.is_finished = true;

@@ -19,8 +19,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use lograft_storage::database::{self, BackupStamp, DatabaseError, DatabaseFile, DatabaseHeader};
-use lograft_storage::{Directory, DirectoryError, HostOs, Meta, Standing};
+use lograft_storage::snapshot::{self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader};
+use lograft_storage::{Directory, DirectoryError, HostOs, MemberState, Meta};
 use lograft_types::{Membership, MembershipError};
 
 use crate::backup::receiver::parent_of;
@@ -34,10 +34,10 @@ use lograft_config::{ConfigError, ServerConfig};
 pub enum RestoreError {
     /// The backup cannot be opened or read.
     #[error("{0}")]
-    Unreadable(DatabaseError),
+    Unreadable(SnapshotError),
     /// The backup cannot be used, or the new file cannot be written.
     #[error(transparent)]
-    Database(#[from] DatabaseError),
+    Snapshot(#[from] SnapshotError),
     /// The directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -69,7 +69,7 @@ pub struct RestoreReport {
     /// What the directory says about its node.
     pub meta: Meta,
     /// What its database file says about itself.
-    pub header: DatabaseHeader,
+    pub header: SnapshotHeader,
     /// The database file.
     pub path: PathBuf,
     /// Its size in bytes.
@@ -93,25 +93,25 @@ pub fn restore(
     // Before the long check of the backup, and again when the directory is locked.
     Directory::check_for_restore(&config.data_dir)?;
     let backup = Source::new(file)?.open().map_err(|error| match error {
-        DatabaseError::Io { .. } => RestoreError::Unreadable(error),
+        SnapshotError::Io { .. } => RestoreError::Unreadable(error),
         error => error.into(),
     })?;
     lograft_node::verify(&backup, load_threads())?;
-    let founded = config.restored(backup.id(), rand::random())?;
+    let restored = config.restored(backup.id(), rand::random())?;
     // The backup's feature level is dropped: as in any new cluster, the members announce their own.
-    let configuration = Membership::first(&founded.members);
+    let configuration = Membership::first(&restored.members);
     configuration.check()?;
     let mut directory = Directory::open_for_restore(&config.data_dir)?;
     // Removes what an interrupted restore has left.
-    database::remove_all(&HostOs, directory.path())?;
+    snapshot::remove_all(&HostOs, directory.path())?;
     let header =
-        DatabaseHeader { cluster: founded.identity.cluster, configuration, ..backup.header().clone() };
+        SnapshotHeader { cluster: restored.identity.cluster, configuration, ..backup.header().clone() };
     let new = copy(&backup, directory.path(), header, &mut written)?;
     directory.initialize(Meta {
-        cluster_id: founded.identity.cluster,
-        node_id: founded.identity.node,
-        standing: Standing::Restored,
-        members: founded.members,
+        cluster_id: restored.identity.cluster,
+        node_id: restored.identity.node,
+        member_state: MemberState::Restored,
+        members: restored.members,
         replaces: Some(backup.header().cluster),
         restored_from: Some(backup.id()),
         cluster_token: Some(config.cluster_token().to_owned()),
@@ -145,11 +145,11 @@ fn refuse_inside(file: &Path, dir: &Path) -> Result<(), RestoreError> {
 
 /// Writes the lines of one file into another one, block by block.
 fn copy(
-    from: &DatabaseFile<HostOs>,
+    from: &SnapshotFile<HostOs>,
     dir: &Path,
-    header: DatabaseHeader,
+    header: SnapshotHeader,
     written: &mut impl FnMut(u64, u64),
-) -> Result<DatabaseFile<HostOs>, DatabaseError> {
+) -> Result<SnapshotFile<HostOs>, SnapshotError> {
     let total = from.size_bytes();
     let (source, mut next) = (from.clone(), 0);
     let lines = move |out: &mut Vec<u8>| {
@@ -160,7 +160,7 @@ fn copy(
         }
         Ok(())
     };
-    let writer = lograft_node::database_writer(HostOs, dir, header, Box::new(lines));
+    let writer = lograft_node::snapshot_writer(HostOs, dir, header, Box::new(lines));
     drive(writer, |writer, _| {
         written(writer.written_bytes(), total);
         Ok(())

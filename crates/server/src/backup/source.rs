@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseError, DatabaseFile};
+use lograft_storage::snapshot::{SnapshotError, SnapshotFile};
 
 /// The name that stands for stdin.
 pub const STDIN: &str = "-";
@@ -31,10 +31,10 @@ pub struct PipeError {
 #[derive(Debug)]
 pub(crate) struct Source {
     /// Where it can be opened.
-    pub(crate) place: PathBuf,
+    pub(crate) path: PathBuf,
     /// What messages call it.
     pub(crate) name: PathBuf,
-    /// Keeps `place` valid.
+    /// Keeps `path` valid.
     _spool: Option<File>,
 }
 
@@ -44,7 +44,7 @@ impl Source {
         let from_stdin = file.as_os_str() == STDIN;
         let is_pipe = || fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo());
         if !from_stdin && !is_pipe() {
-            return Ok(Self { place: file.to_owned(), name: file.to_owned(), _spool: None });
+            return Ok(Self { path: file.to_owned(), name: file.to_owned(), _spool: None });
         }
         let name = if from_stdin { PathBuf::from("stdin") } else { file.to_owned() };
         let dir = std::env::temp_dir();
@@ -55,16 +55,16 @@ impl Source {
         };
         match spooled {
             Ok(spool) => {
-                let place = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
-                Ok(Self { place, name, _spool: Some(spool) })
+                let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
+                Ok(Self { path, name, _spool: Some(spool) })
             }
             Err(source) => Err(PipeError { name, dir, source }),
         }
     }
 
     /// Opens it as a database file, which stays open when this is dropped.
-    pub(crate) fn open(&self) -> Result<DatabaseFile<HostOs>, DatabaseError> {
-        DatabaseFile::open_as(&HostOs, &self.place, &self.name, None)
+    pub(crate) fn open(&self) -> Result<SnapshotFile<HostOs>, SnapshotError> {
+        SnapshotFile::open_as(&HostOs, &self.path, &self.name, None)
     }
 }
 
@@ -80,16 +80,16 @@ fn spool(dir: &Path, from: &mut impl io::Read) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scripted_node::database_file;
+    use crate::scripted_node::snapshot_file;
 
     #[test]
-    fn what_comes_through_a_pipe_is_a_backup_like_any_other_and_leaves_nothing() {
+    fn a_piped_backup_can_be_read_and_leaves_no_temporary_file() {
         let (dir, temporary) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let file = database_file(dir.path(), 3000, 1000);
+        let file = snapshot_file(dir.path(), 3000, 1000);
         let spool = spool(temporary.path(), &mut File::open(file.path()).unwrap()).unwrap();
         assert_eq!(fs::read_dir(temporary.path()).unwrap().count(), 0);
-        let place = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
-        let source = Source { place, name: PathBuf::from("stdin"), _spool: Some(spool) };
+        let path = PathBuf::from(format!("/proc/self/fd/{}", spool.as_raw_fd()));
+        let source = Source { path, name: PathBuf::from("stdin"), _spool: Some(spool) };
         let opened = source.open().unwrap();
         drop(source);
         assert_eq!((opened.id(), opened.path()), (file.id(), Path::new("stdin")));

@@ -11,16 +11,16 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use lograft_storage::database::{
-    self, BackupStamp, DatabaseError, DatabaseFile, DatabaseHeader, SnapshotId, begins_like_a_database,
-    database_path,
-};
 use lograft_storage::inspect::{InspectedRecord, Problem, records};
+use lograft_storage::snapshot::{
+    self, BackupStamp, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, has_snapshot_prefix,
+    snapshot_path,
+};
 use lograft_storage::{Directory, DirectoryError, HostOs, Meta, RecordKind};
 use lograft_types::{EntryId, LogIndex};
 
 use crate::backup::source::{PipeError, Source};
-use crate::server::{StartError, check_backup, check_standing};
+use crate::server::{StartError, check_backup, check_member_state};
 use lograft_actor::snapshot_files::load_threads;
 
 /// How much of a file is read to tell whether it is a database file.
@@ -40,7 +40,7 @@ pub enum VerifyError {
     Directory(#[from] DirectoryError),
     /// The database files cannot be listed.
     #[error(transparent)]
-    Database(#[from] DatabaseError),
+    Snapshot(#[from] SnapshotError),
     /// The backup does not arrive.
     #[error(transparent)]
     Pipe(#[from] PipeError),
@@ -73,7 +73,7 @@ pub struct FileFindings {
     /// The file.
     pub path: PathBuf,
     /// What it holds, or what is wrong with it.
-    pub result: Result<FileFacts, DatabaseError>,
+    pub result: Result<FileFacts, SnapshotError>,
 }
 
 /// A database file that is whole.
@@ -82,15 +82,15 @@ pub struct FileFacts {
     /// What identifies it.
     pub id: SnapshotId,
     /// What it says about itself, all of which was checked.
-    pub header: DatabaseHeader,
+    pub header: SnapshotHeader,
     /// Its size in bytes.
     pub size_bytes: u64,
     /// When and by which version it was taken, if it is a backup that says so.
     pub stamp: Option<BackupStamp>,
 }
 
-impl From<&DatabaseFile<HostOs>> for FileFacts {
-    fn from(file: &DatabaseFile<HostOs>) -> Self {
+impl From<&SnapshotFile<HostOs>> for FileFacts {
+    fn from(file: &SnapshotFile<HostOs>) -> Self {
         let stamp = file.stamp().cloned();
         let stamp_bytes = stamp.as_ref().map_or(0, |stamp| stamp.encode().len() as u64);
         let size_bytes = file.size_bytes() + stamp_bytes;
@@ -134,25 +134,25 @@ impl LiveEntries {
 impl FileFindings {
     /// Whether a newer version wrote the file. It may be whole, but this version cannot tell.
     pub fn is_newer(&self) -> bool {
-        matches!(self.result, Err(DatabaseError::Newer { .. }))
+        matches!(self.result, Err(SnapshotError::Newer { .. }))
     }
 }
 
 impl Findings {
     /// How many parts there are, and how many of them are damaged or of a newer version.
     pub fn count(&self) -> (usize, usize) {
-        let damaged_files = self.files.iter().filter(|file| file.result.is_err()).count();
+        let corrupt_files = self.files.iter().filter(|file| file.result.is_err()).count();
         let log = self.log.iter().count();
-        let damaged_logs = self.log.iter().filter(|log| log.is_damaged()).count();
-        (self.files.len() + log, damaged_files + damaged_logs)
+        let corrupt_logs = self.log.iter().filter(|log| log.is_corrupt()).count();
+        (self.files.len() + log, corrupt_files + corrupt_logs)
     }
 }
 
 impl LogFindings {
     /// Whether the node would refuse to start. A start cuts a torn write, and begins a log that does not exist yet.
-    pub fn is_damaged(&self) -> bool {
+    pub fn is_corrupt(&self) -> bool {
         match self.problem {
-            Some(Problem::Damaged(_)) => true,
+            Some(Problem::Corrupt(_)) => true,
             Some(Problem::Torn(_) | Problem::NoLog(_)) | None => false,
         }
     }
@@ -168,16 +168,16 @@ pub fn verify(path: &Path) -> Result<Findings, VerifyError> {
     }
     let source = Source::new(path)?;
     let mut head = Vec::new();
-    let read = File::open(&source.place).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
+    let read = File::open(&source.path).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut head));
     read.map_err(|error| VerifyError::Io { path: source.name.clone(), source: error })?;
-    if !begins_like_a_database(&head) {
+    if !has_snapshot_prefix(&head) {
         return Err(VerifyError::Neither { path: source.name });
     }
     let file = file(source.name.clone(), source.open());
     Ok(Findings { meta: None, files: vec![file], log: None, refusal: None })
 }
 
-fn file(path: PathBuf, opened: Result<DatabaseFile<HostOs>, DatabaseError>) -> FileFindings {
+fn file(path: PathBuf, opened: Result<SnapshotFile<HostOs>, SnapshotError>) -> FileFindings {
     let result = opened.and_then(|file| {
         lograft_node::verify(&file, load_threads())?;
         Ok(FileFacts::from(&file))
@@ -194,18 +194,18 @@ fn directory(path: &Path) -> Result<Findings, VerifyError> {
     let meta = directory.meta().expect("it is open for inspection").clone();
     // Each file must belong to this cluster, and have the index in its name.
     let found =
-        |index| file(database_path(path, index), database::open_at(&HostOs, path, index, meta.cluster_id));
-    let files: Vec<FileFindings> = database::list(&HostOs, path)?.into_iter().map(found).collect();
+        |index| file(snapshot_path(path, index), snapshot::open_at(&HostOs, path, index, meta.cluster_id));
+    let files: Vec<FileFindings> = snapshot::list(&HostOs, path)?.into_iter().map(found).collect();
     let newest = files.iter().find_map(|file| file.result.as_ref().ok());
-    let database = newest.map_or(EntryId::ORIGIN, |facts| facts.header.last);
+    let snapshot_last = newest.map_or(EntryId::ORIGIN, |facts| facts.header.last);
     let mut log = LogFindings { entries: LiveEntries::default(), problem: None };
-    for record in records(HostOs, path, meta.identity(), database) {
+    for record in records(HostOs, path, meta.identity(), snapshot_last) {
         match record {
             Ok(record) => log.entries.add(&record),
             Err(problem) => log.problem = Some(problem),
         }
     }
-    let usable = check_standing(path, &meta).and_then(|()| Ok(directory.check_log()?));
+    let usable = check_member_state(path, &meta).and_then(|()| Ok(directory.check_log()?));
     let refusal = usable.and_then(|()| check_backup(&directory)).err();
     Ok(Findings { meta: Some(meta), files, log: Some(log), refusal })
 }

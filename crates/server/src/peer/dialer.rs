@@ -56,12 +56,12 @@ impl Dialer {
 
     /// Whether the certificate of this node is good for this member of another cluster. Without TLS nothing contradicts it.
     pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
-        self.tls.as_ref().is_none_or(|tls| tls.is_of(member, cluster))
+        self.tls.as_ref().is_none_or(|tls| tls.identifies(member, cluster))
     }
 
     /// The same for links that are made again after this time.
     #[cfg(test)]
-    pub(super) fn aging(self, max_age: Duration) -> Self {
+    pub(super) fn with_max_age(self, max_age: Duration) -> Self {
         Self { max_age: Some(max_age), ..self }
     }
 
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
     use lograft_proto::v1;
 
-    use crate::peer::testing::{self, PATIENCE, Says};
+    use crate::peer::testing::{self, PeerClaims, TIMEOUT};
 
     /// The real network, except that every name resolves to these addresses.
     struct Addresses(Vec<SocketAddr>);
@@ -184,7 +184,7 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_that_accept_and_then_hang_or_close_are_passed_over() {
-        let peer = testing::peer(Says {
+        let peer = testing::peer(PeerClaims {
             in_handshake: NodeId::new(2),
             with_votes: NodeId::new(2),
             protocol: crate::peer::wire::PROTOCOL,
@@ -202,7 +202,7 @@ mod tests {
         let channel =
             Dialer::default().connect_once("n2", "http://n2:2380", |endpoint| endpoint).await.unwrap();
         let mut client = v1::raft_client::RaftClient::new(channel);
-        let voted = timeout(PATIENCE, client.request_vote(v1::RequestVoteRequest::default())).await;
+        let voted = timeout(TIMEOUT, client.request_vote(v1::RequestVoteRequest::default())).await;
         assert_eq!(voted.expect("in time").unwrap().into_inner().from, 2);
     }
 
@@ -225,7 +225,7 @@ mod tests {
                 voted = client.request_vote(v1::RequestVoteRequest::default()) => voted.unwrap_err(),
                 _ = listener.accept() => panic!("it connects again, without a handshake"),
             };
-            if wording::innermost(&failed).contains("the connection of the handshake has ended") {
+            if wording::root_cause(&failed).contains("the connection of the handshake has ended") {
                 return;
             }
         }

@@ -124,7 +124,7 @@ pub(crate) fn forward_response(message: v1::ForwardResponse) -> &'static str {
     let again = wire::forward_response_to_wire(id, Ok(answer.clone()));
     let answer = match answer {
         ForwardResponse::Applied { id, mut outcome } => {
-            outcome.effect = outcome.effect.without_unasked();
+            outcome.effect = outcome.effect.without_prev_value();
             ForwardResponse::Applied { id, outcome }
         }
         other => other,
@@ -165,17 +165,19 @@ pub(crate) fn handshake(hello: &v1::HandshakeRequest) -> &'static str {
     let envelope: Envelope = wire::envelope!(hello);
     match wire::check_protocol(hello.protocol).and(envelope.check(IDENTITY)) {
         Ok(()) => {
-            let said = wire::introduction!(hello.clone());
-            let heard = wire::heard_from_wire(hello.heard);
-            let again = wire::handshake_to_wire(envelope, said.clone(), heard);
+            let info = wire::handshake_info!(hello.clone());
+            let watermark = wire::watermark_from_wire(hello.watermark);
+            let again = wire::handshake_to_wire(envelope, info.clone(), watermark);
             let version = hello.version.clone();
-            // A missing `heard` and an empty one mean the same.
-            let hello =
-                v1::HandshakeRequest { heard: Some(hello.heard.unwrap_or_default()), ..hello.clone() };
+            // A missing `watermark` and an empty one mean the same.
+            let hello = v1::HandshakeRequest {
+                watermark: Some(hello.watermark.unwrap_or_default()),
+                ..hello.clone()
+            };
             let (is_search, url) = (hello.is_search, hello.url.clone());
             assert_eq!(v1::HandshakeRequest { version, is_search, url, ..again }, hello);
-            let response = wire::handshake_response_to_wire(envelope, said.clone(), heard);
-            assert_eq!(wire::introduction!(response), said);
+            let response = wire::handshake_response_to_wire(envelope, info.clone(), watermark);
+            assert_eq!(wire::handshake_info!(response), info);
             "handshake"
         }
         Err(refusal) => {

@@ -10,7 +10,7 @@
 //! - A node that lags accepts members that it does not know yet, but reads no `Forward` request from them. It still lets them
 //!   open that stream, which is a part of every link.
 //!
-//! Handlers still check that each message is from the member that it names as its sender ([`Proof::check`]). A connection
+//! Handlers still check that each message is from the member that it names as its sender ([`PeerAuth::check`]). A connection
 //! without TLS is trusted.
 
 use std::convert::Infallible;
@@ -21,19 +21,19 @@ use axum::BoxError;
 use axum::http::{Request, Response};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use lograft_node::MAX_INTRODUCTION_BYTES;
+use lograft_node::MAX_HANDSHAKE_BYTES;
 use lograft_node::limits::{KIB, MAX_PEER_MESSAGE_BYTES};
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::server::NamedService;
 
 use super::RaftService;
-use super::proof::Proof;
+use super::auth::PeerAuth;
 use crate::tls::Certificate;
 use lograft_proto::v1::raft_server::{RaftServer, SERVICE_NAME};
 
 /// The largest request that is decoded before its sender is authenticated: the largest valid handshake fits.
-pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_INTRODUCTION_BYTES + KIB;
+pub(crate) const MAX_UNAUTHENTICATED_BYTES: usize = MAX_HANDSHAKE_BYTES + KIB;
 
 /// The methods that take one small request, and whose handlers authenticate the caller.
 const SMALL_CALLS: [&str; 5] = ["Handshake", "Join", "RequestVote", "Status", "TimeoutNow"];
@@ -62,23 +62,23 @@ impl Gate {
             return self.for_small_calls.call(request).await;
         }
         if request.extensions().get::<Arc<Certificate>>().is_some() {
-            let (mut proof, must_be_known) = (self.service.proof(request.extensions()), method == "Forward");
-            if let Err(status) = self.service.authenticate(&mut proof, false).await {
+            let (mut auth, must_be_known) = (self.service.auth(request.extensions()), method == "Forward");
+            if let Err(status) = self.service.authenticate(&mut auth, false).await {
                 return Ok(status.into_http());
             }
-            request = request.map(|body| while_authenticated(body, self.service, proof, must_be_known));
+            request = request.map(|body| while_authenticated(body, self.service, auth, must_be_known));
         }
         self.for_members.call(request).await
     }
 }
 
 /// Passes a body on for as long as its sender is a member.
-fn while_authenticated(body: Body, service: RaftService, proof: Proof, must_be_known: bool) -> Body {
-    let state = (axum::body::Body::new(body).into_data_stream(), service, proof);
-    let parts = stream::try_unfold(state, move |(mut parts, service, mut proof)| async move {
+fn while_authenticated(body: Body, service: RaftService, auth: PeerAuth, must_be_known: bool) -> Body {
+    let state = (axum::body::Body::new(body).into_data_stream(), service, auth);
+    let parts = stream::try_unfold(state, move |(mut parts, service, mut auth)| async move {
         let Some(part) = parts.try_next().await.map_err(axum::Error::into_inner)? else { return Ok(None) };
-        service.authenticate(&mut proof, must_be_known).await?;
-        Ok::<_, BoxError>(Some((part, (parts, service, proof))))
+        service.authenticate(&mut auth, must_be_known).await?;
+        Ok::<_, BoxError>(Some((part, (parts, service, auth))))
     });
     Body::new(axum::body::Body::from_stream(parts.fuse()))
 }

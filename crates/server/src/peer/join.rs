@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-pub(crate) use lograft_node::Verdict;
+pub(crate) use lograft_node::JoinVerdict;
 use lograft_types::{
-    ClusterId, ConfiguredMember, Founder, Identity, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId,
-    level,
+    ClusterId, ConfiguredMember, Identity, InitialMember, LogIndex, MAX_NAME_BYTES, Member, Membership,
+    NodeId, level,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -46,17 +46,17 @@ use lograft_proto::v1::raft_client::RaftClient;
 use lograft_proto::v1::raft_server::Raft;
 
 /// How long a member may take to answer once it is connected: it may have to ask its leader, and commit an entry.
-const ANSWER: Duration = Duration::from_secs(6);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(6);
 /// The pause between two rounds of questions.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that was told of no others listens for some that look for it.
 ///
 /// 1 s longer than the interval at which a link dials a machine that was off: the link may also be backing off, or waiting for
 /// DNS.
-const LISTENS: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
+const LISTEN_PERIOD: Duration = REDIAL_INTERVAL.saturating_add(Duration::from_secs(1));
 /// The same if only this machine reaches its address: then an attempt to connect fails at once, and only the pause after it
 /// counts.
-const LISTENS_HERE: Duration = Duration::from_millis(500);
+const LOOPBACK_LISTEN_PERIOD: Duration = Duration::from_millis(500);
 /// A call that settles nothing restarts the listening period, because the caller's cluster may be electing a leader. That
 /// ends after this many calls and [`CALLER_PERIOD`], so that no caller can block the bootstrap.
 const CALLER_QUESTIONS: u32 = 3;
@@ -65,7 +65,7 @@ const CALLER_PERIOD: Duration = Duration::from_secs(5);
 /// How many of them may wait to be asked. They call again.
 pub(crate) const MAX_CALLERS: usize = 16;
 /// How often the node logs whom it waits for.
-const REMINDER: Duration = Duration::from_secs(10);
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 /// How much of the explanation in another node's response is kept.
 const MAX_REASON_BYTES: usize = 1024;
 /// What a restored node says of one that is something else.
@@ -73,7 +73,7 @@ const NOT_RESTORED: &str = "has not restored this backup: stop it, and restore t
 
 /// A new node, and the other members that it was told of.
 #[derive(Clone, Debug)]
-pub struct Newcomer {
+pub struct JoiningNode {
     /// Its name.
     pub name: String,
     /// The incarnation of its data directory.
@@ -81,7 +81,7 @@ pub struct Newcomer {
     /// Its feature level; 0: it only asks, and must not be let in.
     pub feature_level: u32,
     /// The cluster that it would found, if it may.
-    pub would_found: Option<ClusterId>,
+    pub bootstrap_cluster: Option<ClusterId>,
     /// The other members by name, each with a peer URL.
     pub others: Vec<(String, String)>,
     /// Others may know its address already, because it was not drawn for this start.
@@ -98,14 +98,14 @@ pub struct Newcomer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinResult {
     /// One of the first members of a new cluster. By name, what the others have said about themselves.
-    Founder(BTreeMap<String, FounderInfo>),
+    Bootstrap(BTreeMap<String, InitialMemberInfo>),
     /// A member that the cluster has waited for.
     Joined(JoinedMember),
 }
 
 /// What one of the first members says about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FounderInfo {
+pub struct InitialMemberInfo {
     /// The incarnation of its data directory.
     pub incarnation: u64,
     /// Its feature level.
@@ -135,7 +135,7 @@ pub struct JoinedMember {
     /// The voters of the cluster at that time.
     pub members: Vec<Member>,
     /// Their data directories.
-    pub founders: Vec<Founder>,
+    pub initial_members: Vec<InitialMember>,
 }
 
 /// The cluster exists, and does not wait for this data directory.
@@ -154,9 +154,9 @@ pub struct JoinRefusal {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum JoinAnswer {
     /// The node may found the cluster, as far as this member knows. `known`: the first members, if it has founded it.
-    MayFound {
-        own: FounderInfo,
-        known: BTreeMap<String, FounderInfo>,
+    MayBootstrap {
+        own: InitialMemberInfo,
+        known: BTreeMap<String, InitialMemberInfo>,
     },
     Joined(JoinedMember),
     /// Why not, and the member that has this node's name.
@@ -167,7 +167,7 @@ enum JoinAnswer {
 
 impl Caller {
     /// The sender of a handshake. `None`: it does not say where it is.
-    pub(crate) fn of(hello: &v1::HandshakeRequest) -> Option<Self> {
+    pub(crate) fn from_handshake(hello: &v1::HandshakeRequest) -> Option<Self> {
         let name = sanitize(&hello.name, MAX_NAME_BYTES);
         let (peer_urls, wants) = (hello.peer_urls.clone(), NodeId::new(hello.to));
         (!peer_urls.is_empty()).then_some(Self {
@@ -179,7 +179,7 @@ impl Caller {
     }
 }
 
-impl Newcomer {
+impl JoiningNode {
     /// Asks until the answers settle what this node is. `callers`: nodes that look for somebody here. `awaited`: for whom
     /// this node still waits, and why.
     ///
@@ -192,28 +192,28 @@ impl Newcomer {
     ) -> Result<JoinResult, JoinRefusal> {
         let begun = Instant::now();
         let listens = match self.others.is_empty() && self.has_lasting_address {
-            true if self.is_local => LISTENS_HERE,
-            true => LISTENS,
+            true if self.is_local => LOOPBACK_LISTEN_PERIOD,
+            true => LISTEN_PERIOD,
             false => Duration::ZERO,
         };
         let (mut reminders, mut may_be_known, mut listening_since) = (0, false, begun);
         let (mut questions, mut last_caller) = (0, None);
         loop {
             let mut missing = Vec::new();
-            let mut founders = BTreeMap::new();
+            let mut initial_members = BTreeMap::new();
             let mut written = BTreeMap::new();
             let answers = self.ask_all().await;
-            may_be_known |= answers.iter().any(|(_, said)| matches!(said, JoinAnswer::Nothing(_)));
-            if let Some(outcome) = settled(&answers) {
+            may_be_known |= answers.iter().any(|(_, answer)| matches!(answer, JoinAnswer::Nothing(_)));
+            if let Some(outcome) = decisive_result(&answers) {
                 return outcome.map_err(|refused| JoinRefusal { may_be_known, ..refused });
             }
-            for (member, said) in answers {
-                match said {
-                    JoinAnswer::MayFound { own, known } if self.would_found.is_some() => {
-                        founders.insert(member, own);
+            for (member, answer) in answers {
+                match answer {
+                    JoinAnswer::MayBootstrap { own, known } if self.bootstrap_cluster.is_some() => {
+                        initial_members.insert(member, own);
                         written.extend(known);
                     }
-                    JoinAnswer::MayFound { .. } => missing.push(format!("{member} (is new, too)")),
+                    JoinAnswer::MayBootstrap { .. } => missing.push(format!("{member} (is new, too)")),
                     JoinAnswer::Joined(_) | JoinAnswer::Refused(..) => unreachable!("that settles it"),
                     JoinAnswer::Nothing(why) => missing.push(format!("{member} ({why})")),
                 }
@@ -232,7 +232,8 @@ impl Newcomer {
                 }
             }
             let waited = begun.elapsed();
-            if missing.is_empty() && self.would_found.is_some() && listening_since.elapsed() >= listens {
+            if missing.is_empty() && self.bootstrap_cluster.is_some() && listening_since.elapsed() >= listens
+            {
                 if let Some((caller, cluster)) = last_caller {
                     warn!(
                         caller,
@@ -243,11 +244,11 @@ impl Newcomer {
                     );
                 }
                 // What one of them has written down counts more than what an empty directory says now.
-                founders.extend(written);
-                return Ok(JoinResult::Founder(founders));
+                initial_members.extend(written);
+                return Ok(JoinResult::Bootstrap(initial_members));
             }
-            if !missing.is_empty() && waited >= REMINDER * reminders {
-                reminders = u32::try_from(waited.as_secs() / REMINDER.as_secs())
+            if !missing.is_empty() && waited >= REMINDER_INTERVAL * reminders {
+                reminders = u32::try_from(waited.as_secs() / REMINDER_INTERVAL.as_secs())
                     .unwrap_or(u32::MAX)
                     .saturating_add(1);
                 warn!(
@@ -266,12 +267,12 @@ impl Newcomer {
             return None;
         }
         // Some of its URLs may be out of date, and silent.
-        let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.question()));
+        let asked = peer_urls.iter().map(|url| ask(&self.dialer, &member, url, self.request()));
         let mut answers: FuturesUnordered<_> = asked.collect();
         while let Some(answer) = answers.next().await {
             // The caller was authenticated for this cluster only.
             let answer = answer.ok().filter(|response| response.cluster_id == cluster.get());
-            match answer.map(|response| self.understand(response)) {
+            match answer.map(|response| self.interpret_response(response)) {
                 Some(JoinAnswer::Joined(joined)) if joined.identity.node == wants => {
                     return Some(Ok(JoinResult::Joined(joined)));
                 }
@@ -279,7 +280,9 @@ impl Newcomer {
                     return Some(Err(JoinRefusal { member: member.clone(), reason, may_be_known: false }));
                 }
                 // The clients of that member would find an empty cluster here.
-                Some(JoinAnswer::Refused(..)) if self.others.is_empty() && self.would_found.is_some() => {
+                Some(JoinAnswer::Refused(..))
+                    if self.others.is_empty() && self.bootstrap_cluster.is_some() =>
+                {
                     let reason = format!(
                         "its cluster has member {wants} at this address, whose name is not {}: start this node with the name that \
                          `lograft member list` shows there, or remove that member, or choose another peer URL",
@@ -291,7 +294,7 @@ impl Newcomer {
                 Some(
                     JoinAnswer::Joined(_)
                     | JoinAnswer::Refused(..)
-                    | JoinAnswer::MayFound { .. }
+                    | JoinAnswer::MayBootstrap { .. }
                     | JoinAnswer::Nothing(_),
                 )
                 | None => {}
@@ -303,12 +306,12 @@ impl Newcomer {
     /// Asks all other members concurrently, and returns their answers in the order of the names. Once one has admitted this
     /// node, the rest cannot change the result, so an unreachable member does not delay the join.
     async fn ask_all(&self) -> Vec<(String, JoinAnswer)> {
-        let ask = async |place: usize| (place, self.ask_one(place).await);
+        let ask = async |index: usize| (index, self.ask_one(index).await);
         let mut pending: FuturesUnordered<_> = (0..self.others.len()).map(ask).collect();
         let mut answers = BTreeMap::new();
-        while let Some((place, answer)) = pending.next().await {
+        while let Some((index, answer)) = pending.next().await {
             let has_joined = matches!(answer, JoinAnswer::Joined(_));
-            answers.insert(place, (self.others[place].0.clone(), answer));
+            answers.insert(index, (self.others[index].0.clone(), answer));
             if has_joined {
                 break;
             }
@@ -316,12 +319,12 @@ impl Newcomer {
         answers.into_values().collect()
     }
 
-    async fn ask_one(&self, place: usize) -> JoinAnswer {
-        let (member, url) = &self.others[place];
-        match ask(&self.dialer, member, url, self.question()).await {
+    async fn ask_one(&self, index: usize) -> JoinAnswer {
+        let (member, url) = &self.others[index];
+        match ask(&self.dialer, member, url, self.request()).await {
             // A founder is known by its incarnation for good, so that must not be noted under another name.
             Ok(v1::JoinResponse { name, cluster_id, .. })
-                if self.would_found == Some(ClusterId::new(cluster_id))
+                if self.bootstrap_cluster == Some(ClusterId::new(cluster_id))
                     && !name.is_empty()
                     && name != *member =>
             {
@@ -329,16 +332,16 @@ impl Newcomer {
                     "{name} is at its address: check the addresses of --initial-cluster"
                 ))
             }
-            Ok(response) => self.understand(response),
+            Ok(response) => self.interpret_response(response),
             Err(why) => JoinAnswer::Nothing(why),
         }
     }
 
-    fn question(&self) -> v1::JoinRequest {
+    fn request(&self) -> v1::JoinRequest {
         v1::JoinRequest {
             name: self.name.clone(),
             incarnation: self.incarnation,
-            cluster_id: self.would_found.map_or(0, ClusterId::get),
+            cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
             feature_level: self.feature_level,
             peer_urls: Vec::new(),
             is_restored: self.is_restored,
@@ -346,10 +349,10 @@ impl Newcomer {
         }
     }
 
-    fn understand(&self, response: v1::JoinResponse) -> JoinAnswer {
+    fn interpret_response(&self, response: v1::JoinResponse) -> JoinAnswer {
         let cluster = ClusterId::new(response.cluster_id);
         match response.answer() {
-            Answer::New if self.would_found.is_some() && self.would_found != Some(cluster) => {
+            Answer::New if self.bootstrap_cluster.is_some() && self.bootstrap_cluster != Some(cluster) => {
                 let why = match (self.is_restored, response.is_restored) {
                     (true, false) => NOT_RESTORED,
                     (false, true) => "begins with a backup: stop this node, and restore the backup here, too",
@@ -362,20 +365,22 @@ impl Newcomer {
                 };
                 JoinAnswer::Nothing(why.to_owned())
             }
-            Answer::New | Answer::MayFound => {
-                let own =
-                    FounderInfo { incarnation: response.incarnation, feature_level: response.feature_level };
+            Answer::New | Answer::MayBootstrap => {
+                let own = InitialMemberInfo {
+                    incarnation: response.incarnation,
+                    feature_level: response.feature_level,
+                };
                 // Only a node that has bootstrapped sends the initial members.
-                let known =
-                    Membership::decode(&response.membership).map(|membership| introduced(&membership));
-                JoinAnswer::MayFound { own, known: known.unwrap_or_default() }
+                let known = Membership::decode(&response.membership)
+                    .map(|membership| initial_member_infos(&membership));
+                JoinAnswer::MayBootstrap { own, known: known.unwrap_or_default() }
             }
             // Its cluster may have the id of this one, if the same backup was restored before. Both may be meant to go on.
             Answer::Refused if self.is_restored => JoinAnswer::Nothing(response.reason),
             Answer::Refused => JoinAnswer::Refused(response.reason, NodeId::new(response.node_id)),
             Answer::Joined => match Membership::decode(&response.membership) {
                 Ok(membership) => {
-                    let founders = membership.founders();
+                    let initial_members = membership.initial_members();
                     let voters = membership
                         .members
                         .into_iter()
@@ -389,7 +394,7 @@ impl Newcomer {
                         identity: Identity { cluster, node: NodeId::new(response.node_id) },
                         added_index: LogIndex::new(response.added_index),
                         members: members.collect(),
-                        founders,
+                        initial_members,
                     })
                 }
                 Err(error) => JoinAnswer::Nothing(error.to_string()),
@@ -401,8 +406,8 @@ impl Newcomer {
 
 /// What the answers of one round settle. A member that lags may not know yet that the cluster waits for the node: who lets it
 /// in counts more than who refuses it.
-fn settled(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRefusal>> {
-    let joined = answers.iter().find_map(|(_, said)| match said {
+fn decisive_result(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRefusal>> {
+    let joined = answers.iter().find_map(|(_, answer)| match answer {
         JoinAnswer::Joined(joined) => Some(joined),
         _ => None,
     });
@@ -410,7 +415,7 @@ fn settled(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRe
         info!(cluster = %joined.identity.cluster, node = %joined.identity.node, "joined a cluster");
         return Some(Ok(JoinResult::Joined(joined.clone())));
     }
-    answers.iter().find_map(|(member, said)| match said {
+    answers.iter().find_map(|(member, answer)| match answer {
         JoinAnswer::Refused(reason, _) => {
             let (member, reason) = (member.clone(), reason.clone());
             Some(Err(JoinRefusal { member, reason, may_be_known: false }))
@@ -420,13 +425,13 @@ fn settled(answers: &[(String, JoinAnswer)]) -> Option<Result<JoinResult, JoinRe
 }
 
 /// By name, what is known of the first members' directories.
-fn introduced(membership: &Membership) -> BTreeMap<String, FounderInfo> {
+fn initial_member_infos(membership: &Membership) -> BTreeMap<String, InitialMemberInfo> {
     let known = membership.members.iter().filter(|member| member.incarnation != 0);
-    let of = |member: &ConfiguredMember| FounderInfo {
+    let to_info = |member: &ConfiguredMember| InitialMemberInfo {
         incarnation: member.incarnation,
         feature_level: member.feature_level,
     };
-    known.map(|member| (member.name.clone(), of(member))).collect()
+    known.map(|member| (member.name.clone(), to_info(member))).collect()
 }
 
 /// A member that is at another address than its cluster knows.
@@ -445,7 +450,7 @@ impl AddressChange {
     ///
     /// # Errors
     /// Why the configuration does not have the new address yet.
-    pub async fn tell(&self, dialer: &Dialer, member: &str, url: &str) -> Result<(), String> {
+    pub async fn send(&self, dialer: &Dialer, member: &str, url: &str) -> Result<(), String> {
         let question = v1::JoinRequest {
             name: self.name.clone(),
             incarnation: self.incarnation,
@@ -486,12 +491,12 @@ async fn ask(
 ) -> Result<v1::JoinResponse, String> {
     let answer = async {
         let channel = dialer.connect(member, url).await;
-        let mut client = RaftClient::new(channel.map_err(|error| wording::innermost(&error))?);
+        let mut client = RaftClient::new(channel.map_err(|error| wording::root_cause(&error))?);
         let mut request = Request::new(question);
-        request.set_timeout(ANSWER);
-        let response = tokio::time::timeout(ANSWER, client.join(request)).await;
+        request.set_timeout(JOIN_TIMEOUT);
+        let response = tokio::time::timeout(JOIN_TIMEOUT, client.join(request)).await;
         let response = response.map_err(|_| "it does not answer".to_owned())?;
-        response.map(Response::into_inner).map_err(|status| wording::of_status(&status))
+        response.map(Response::into_inner).map_err(|status| wording::status_message(&status))
     };
     // These texts reach the log, stderr, systemd and clients.
     match answer.await {
@@ -500,7 +505,9 @@ async fn ask(
             Answer::Refused => {
                 Ok(v1::JoinResponse { name: String::new(), reason: refusal.to_string(), ..response })
             }
-            Answer::Unspecified | Answer::New | Answer::MayFound | Answer::Joined => Err(refusal.to_string()),
+            Answer::Unspecified | Answer::New | Answer::MayBootstrap | Answer::Joined => {
+                Err(refusal.to_string())
+            }
         },
         Ok(response) => Ok(v1::JoinResponse {
             name: sanitize(&response.name, MAX_NAME_BYTES),
@@ -523,11 +530,11 @@ pub(super) fn join_response() -> v1::JoinResponse {
 
 /// How a node answers its peers while it is new.
 #[derive(Clone, Debug)]
-pub struct NewcomerService {
+pub struct JoiningNodeService {
     /// Its name.
     pub name: String,
     /// The cluster that it would found.
-    pub would_found: Option<ClusterId>,
+    pub bootstrap_cluster: Option<ClusterId>,
     /// The incarnation of its data directory.
     pub incarnation: u64,
     /// Its feature level.
@@ -542,11 +549,11 @@ pub struct NewcomerService {
     pub(crate) ignored: Arc<RecentLines>,
 }
 
-impl NewcomerService {
+impl JoiningNodeService {
     /// Checks that the caller's certificate, if it has one, is for the name and the cluster in its request.
     fn authenticate<T>(request: &Request<T>, name: &str, cluster: Option<ClusterId>) -> Result<(), Status> {
         match request.extensions().get::<Arc<Certificate>>() {
-            Some(certificate) if !certificate.is_of(name, cluster) => Err(Status::permission_denied(
+            Some(certificate) if !certificate.identifies(name, cluster) => Err(Status::permission_denied(
                 format!("the certificate is for {certificate}, not for {}", sanitize(name, MAX_NAME_BYTES)),
             )),
             Some(_) | None => Ok(()),
@@ -556,14 +563,13 @@ impl NewcomerService {
     /// Whether the authenticated sender of a handshake may decide which cluster this node belongs to.
     fn trusts(&self, caller: &Caller, certificate: Option<&Arc<Certificate>>) -> bool {
         let is_listed = self.others.contains(&caller.name);
-        match self.would_found {
+        match self.bootstrap_cluster {
             _ if self.others.is_empty() => true,
             None => is_listed,
             // A member that was added later keeps the cluster from being bootstrapped a second time. Over TLS it needs a
             // certificate that is bound to the cluster, because any server of the CA can claim the cluster's id.
             Some(own) => {
-                caller.cluster == own
-                    && (is_listed || certificate.is_none_or(|shown| shown.is_of_cluster(own)))
+                caller.cluster == own && (is_listed || certificate.is_none_or(|shown| shown.is_bound_to(own)))
             }
         }
     }
@@ -576,13 +582,13 @@ impl NewcomerService {
 type EmptyStream<T> = tokio_stream::Empty<Result<T, Status>>;
 
 #[tonic::async_trait]
-impl Raft for NewcomerService {
+impl Raft for JoiningNodeService {
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
         Self::authenticate(&request, &request.get_ref().name, None)?;
         check_protocol(request.get_ref().protocol).map_err(|refusal| refused(&refusal))?;
         Ok(Response::new(v1::JoinResponse {
             answer: Answer::New.into(),
-            cluster_id: self.would_found.map_or(0, ClusterId::get),
+            cluster_id: self.bootstrap_cluster.map_or(0, ClusterId::get),
             incarnation: self.incarnation,
             feature_level: self.feature_level,
             is_restored: self.is_restored,
@@ -598,13 +604,13 @@ impl Raft for NewcomerService {
         let hello = request.get_ref();
         Self::authenticate(&request, &hello.name, Some(ClusterId::new(hello.cluster_id)))?;
         // A member that is known at another address may be looked for anywhere.
-        let Some(caller) = Caller::of(hello).filter(|_| !hello.is_search) else {
+        let Some(caller) = Caller::from_handshake(hello).filter(|_| !hello.is_search) else {
             return Err(Self::not_yet());
         };
         if self.trusts(&caller, request.extensions().get()) {
             // If too many wait, this one calls again. Nobody listens any more once the node knows what it is.
             let _ = self.callers.try_send(caller);
-        } else if self.ignored.is_news(caller.name.clone()) {
+        } else if self.ignored.should_log(caller.name.clone()) {
             warn!(
                 caller = caller.name,
                 cluster = %caller.cluster,
@@ -645,10 +651,10 @@ impl Raft for NewcomerService {
         Err(Self::not_yet())
     }
 
-    async fn pulse(
+    async fn liveness(
         &self,
-        _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<v1::PulseResponse>, Status> {
+        _: Request<Streaming<v1::LivenessRequest>>,
+    ) -> Result<Response<v1::LivenessResponse>, Status> {
         Err(Self::not_yet())
     }
 
@@ -672,22 +678,27 @@ impl Raft for NewcomerService {
 }
 
 /// Judges a new node by these members.
-pub(crate) fn judge(cluster: ClusterId, membership: &Membership, asks: &v1::JoinRequest) -> Verdict {
-    let would_found = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
-    let newcomer = lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, would_found };
+pub(crate) fn evaluate_join(
+    cluster: ClusterId,
+    membership: &Membership,
+    asks: &v1::JoinRequest,
+) -> JoinVerdict {
+    let bootstrap_cluster = Some(ClusterId::new(asks.cluster_id)).filter(|cluster| cluster.get() != 0);
+    let joining_node =
+        lograft_node::Joiner { name: &asks.name, incarnation: asks.incarnation, bootstrap_cluster };
     let name = &asks.name;
-    match lograft_node::judge(cluster, membership, newcomer) {
+    match lograft_node::check_join(cluster, membership, joining_node) {
         // The harmless advice first: the other one gives up what was written since the backup.
-        Verdict::Refused(_) if asks.is_restored => Verdict::Refused(format!(
+        JoinVerdict::Refused(_) if asks.is_restored => JoinVerdict::Refused(format!(
             "belongs to cluster {cluster}, and {name} begins with a backup. If only {name} has lost its data, give it an empty \
              directory, and `lograft member replace {name}`. Only if the backup takes the place of the whole cluster, stop \
              each member of cluster {cluster}, and restore the backup there, too"
         )),
-        Verdict::Awaited if asks.is_restored => Verdict::Refused(format!(
+        JoinVerdict::Awaited if asks.is_restored => JoinVerdict::Refused(format!(
             "belongs to cluster {cluster}, which waits for {name} with an empty directory, not with a backup: use an empty one"
         )),
         // It only asks, because it has founded a cluster by itself.
-        Verdict::Awaited if asks.feature_level == 0 => Verdict::Refused(format!(
+        JoinVerdict::Awaited if asks.feature_level == 0 => JoinVerdict::Refused(format!(
             "cluster {cluster} waits for {name} with an empty directory, since `lograft member replace` or `add`: move this \
              one away, and start the node again"
         )),

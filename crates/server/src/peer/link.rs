@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use lograft_node::limits::MAX_PEER_MESSAGE_BYTES;
-use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, Introduction, Payloads};
+use lograft_node::{DiskWatermark, Envelope, Event, ForwardFailure, ForwardId, HandshakeInfo, Payloads};
 use lograft_raft::{AppendEntries, RequestVote, Response, TimeoutNow};
 use lograft_storage::{HostOs, LogReader, ReadError};
 use lograft_types::{Entry, Member, NodeId};
@@ -39,11 +39,11 @@ use tonic::{Request, Status, Streaming};
 use tracing::{debug, info, warn};
 
 use super::dialer::Dialer;
-use super::introduction::OwnIntroduction;
-use super::pulse::Pulse;
+use super::handshake_info::LocalHandshakeInfo;
+use super::liveness::LivenessSender;
 use super::wire;
 use lograft_actor::tasks::{blocking, spawn};
-use lograft_actor::{ActorGone, Outbox, Parcel, PeerHandle};
+use lograft_actor::{ActorGone, OutboundMessage, Outbox, PeerHandle};
 use lograft_net::wording;
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
@@ -83,7 +83,7 @@ pub struct Link {
     /// Reads entries that are no longer in memory.
     pub reader: LogReader<HostOs>,
     /// What this node says about itself.
-    pub introduction: OwnIntroduction,
+    pub handshake_info: LocalHandshakeInfo,
     /// How long a peer may be silent before it is considered dead.
     pub silence: Duration,
     /// How long heartbeats take to be answered.
@@ -95,9 +95,9 @@ struct Session {
     url: String,
     data: RaftClient<Channel>,
     control: RaftClient<Channel>,
-    introduction: Introduction,
+    handshake_info: HandshakeInfo,
     /// What it has heard of this node's disk.
-    heard: DiskWatermark,
+    watermark: DiskWatermark,
 }
 
 /// The response streams of a session.
@@ -109,17 +109,17 @@ struct Responses {
 
 /// Why a link broke.
 #[derive(Debug, thiserror::Error)]
-enum Broken {
-    #[error("{}", wording::of_status(.0))]
+enum LinkError {
+    #[error("{}", wording::status_message(.0))]
     Status(#[from] Status),
-    #[error("no connection: {}", wording::innermost(.0))]
+    #[error("no connection: {}", wording::root_cause(.0))]
     Connect(#[from] tonic::transport::Error),
     #[error("the peer ended the stream")]
     Ended,
     #[error("node {node} is at its address: check the addresses of --initial-cluster")]
     OtherNode { node: NodeId },
     #[error("another data directory of the same name is at its address, of another life of this cluster")]
-    OtherLife,
+    OtherIncarnation,
     #[error("this node needs no link to it any more")]
     Closed,
     #[error("two processes answer at its address")]
@@ -131,7 +131,7 @@ enum Broken {
 }
 
 /// A heartbeat, by its request id, and when it left.
-type Beat = Mutex<(u64, Instant)>;
+type LastHeartbeat = Mutex<(u64, Instant)>;
 
 /// Forwarded requests that have left and have no response yet.
 type OpenForwards = Mutex<BTreeSet<ForwardId>>;
@@ -144,18 +144,18 @@ impl Link {
         loop {
             let Err(broken) = self.connect_and_deliver(&mut has_warned).await;
             match &broken {
-                Broken::ActorGone(_) => return,
-                Broken::Closed => {
+                LinkError::ActorGone(_) => return,
+                LinkError::Closed => {
                     info!(peer = %self.peer.name, "the link to the peer has ended: it is not needed any more");
                     return;
                 }
-                Broken::Status(status) => learn_of_removal(&self.actor, status).await,
-                Broken::Connect(_)
-                | Broken::Ended
-                | Broken::OtherNode { .. }
-                | Broken::OtherLife
-                | Broken::TwoProcesses
-                | Broken::NotDrained => {}
+                LinkError::Status(status) => learn_of_removal(&self.actor, status).await,
+                LinkError::Connect(_)
+                | LinkError::Ended
+                | LinkError::OtherNode { .. }
+                | LinkError::OtherIncarnation
+                | LinkError::TwoProcesses
+                | LinkError::NotDrained => {}
             }
             warn!(peer = %self.peer.name, %broken, "no link to the peer; retrying");
             has_warned = true;
@@ -165,12 +165,12 @@ impl Link {
     }
 
     /// Finds the peer, and delivers over that session and its replacements until one breaks.
-    async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, Broken> {
+    async fn connect_and_deliver(&self, has_warned: &mut bool) -> Result<Never, LinkError> {
         self.actor.report(Event::Unreachable { to: self.peer.id }).await?;
         let mut session = self.unless_closed(self.find(has_warned).map(Ok)).await?;
         loop {
             info!(peer = %self.peer.name, url = session.url, "linked");
-            self.actor.handshake(self.peer.id, session.introduction.clone(), session.heard).await?;
+            self.actor.handshake(self.peer.id, session.handshake_info.clone(), session.watermark).await?;
             session = self.deliver(session).await?;
         }
     }
@@ -192,15 +192,15 @@ impl Link {
     async fn find_at(&self, urls: &[String], has_warned: &mut bool) -> Session {
         let mut attempts = FuturesUnordered::new();
         // The first URL is that of the configuration, and has a head start.
-        let places = (0..).map(|place| BACKOFF.0 * place);
-        attempts.extend(urls.iter().zip(places).map(|(url, pause)| self.attempt(url, pause)));
+        let delays = (0..).map(|index| BACKOFF.0 * index);
+        attempts.extend(urls.iter().zip(delays).map(|(url, pause)| self.attempt(url, pause)));
         let mut failures = BTreeMap::new();
         while let Some((url, pause, connected)) = attempts.next().await {
             let broken = match connected {
                 Ok(session) => return session,
                 Err(broken) => broken,
             };
-            if let Broken::Status(status) = &broken {
+            if let LinkError::Status(status) = &broken {
                 learn_of_removal(&self.actor, status).await;
             }
             debug!(peer = %self.peer.name, url, %broken, "no link to the peer");
@@ -220,15 +220,18 @@ impl Link {
         &self,
         url: &'a String,
         pause: Duration,
-    ) -> (&'a String, Duration, Result<Session, Broken>) {
+    ) -> (&'a String, Duration, Result<Session, LinkError>) {
         tokio::time::sleep(pause).await;
         (url, pause, self.connect(url).await)
     }
 
-    async fn unless_closed<T>(&self, work: impl Future<Output = Result<T, Broken>>) -> Result<T, Broken> {
+    async fn unless_closed<T>(
+        &self,
+        work: impl Future<Output = Result<T, LinkError>>,
+    ) -> Result<T, LinkError> {
         tokio::select! {
             biased;
-            () = self.outbox.closed() => Err(Broken::Closed),
+            () = self.outbox.closed() => Err(LinkError::Closed),
             done = work => done,
         }
     }
@@ -243,17 +246,23 @@ impl Link {
     }
 
     /// Opens both connections of a link.
-    async fn connect(&self, url: &str) -> Result<Session, Broken> {
+    async fn connect(&self, url: &str) -> Result<Session, LinkError> {
         let ((data, other), (control, answer)) = tokio::try_join!(self.dial(url), self.dial(url))?;
         if (other.incarnation, other.run_id) != (answer.incarnation, answer.run_id) {
-            return Err(Broken::TwoProcesses);
+            return Err(LinkError::TwoProcesses);
         }
-        let heard = wire::heard_from_wire(answer.heard);
-        Ok(Session { url: url.to_owned(), data, control, introduction: wire::introduction!(answer), heard })
+        let watermark = wire::watermark_from_wire(answer.watermark);
+        Ok(Session {
+            url: url.to_owned(),
+            data,
+            control,
+            handshake_info: wire::handshake_info!(answer),
+            watermark,
+        })
     }
 
     /// Opens one connection, and checks in a handshake that it leads to the peer.
-    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), Broken> {
+    async fn dial(&self, url: &str) -> Result<(RaftClient<Channel>, v1::HandshakeResponse), LinkError> {
         let settings = |endpoint| {
             keep_alive(self.silence)(endpoint)
                 .initial_stream_window_size(WINDOW_BYTES)
@@ -263,8 +272,8 @@ impl Link {
         let mut client = RaftClient::new(channel)
             .max_decoding_message_size(MAX_PEER_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES);
-        let of_peer = self.outbox.heard();
-        let hello = wire::handshake_to_wire(self.envelope(), self.introduction.now(), of_peer);
+        let peer_watermark = self.outbox.watermark();
+        let hello = wire::handshake_to_wire(self.envelope(), self.handshake_info.current(), peer_watermark);
         let is_search = self.urls.borrow().first().is_none_or(|configured| configured != url);
         let mut hello = Request::new(v1::HandshakeRequest { is_search, url: url.to_owned(), ..hello });
         hello.set_timeout(self.silence.max(HANDSHAKE_TIMEOUT));
@@ -277,24 +286,24 @@ impl Link {
         }
         if envelope.from != self.peer.id {
             self.actor.refused().await?;
-            return Err(Broken::OtherNode { node: envelope.from });
+            return Err(LinkError::OtherNode { node: envelope.from });
         }
-        if of_peer.incarnation != 0 && of_peer.incarnation != answer.incarnation {
+        if peer_watermark.incarnation != 0 && peer_watermark.incarnation != answer.incarnation {
             self.actor.refused().await?;
-            return Err(Broken::OtherLife);
+            return Err(LinkError::OtherIncarnation);
         }
         Ok((client, answer))
     }
 
     /// Serves a session until it breaks or its replacement is connected, and tears it down. Returns the replacement.
-    async fn deliver(&self, session: Session) -> Result<Session, Broken> {
+    async fn deliver(&self, session: Session) -> Result<Session, LinkError> {
         let outstanding = OpenForwards::default();
         self.outbox.link_up();
         let (dialer, peer, url) = (self.dialer.clone(), self.peer.name.clone(), session.url.clone());
-        let pulse = Pulse { dialer, peer, url, envelope: self.envelope(), silence: self.silence };
+        let liveness = LivenessSender { dialer, peer, url, envelope: self.envelope(), silence: self.silence };
         let served = async {
             tokio::select! {
-                never = pulse.while_leading(self.actor.leads().subscribe()) => match never {},
+                never = liveness.while_leading(self.actor.leads().subscribe()) => match never {},
                 served = self.serve(session, &outstanding) => served,
             }
         };
@@ -333,13 +342,13 @@ impl Link {
         &self,
         session: Session,
         outstanding: &OpenForwards,
-    ) -> Result<(Session, Responses), Broken> {
+    ) -> Result<(Session, Responses), LinkError> {
         let Session { url, mut data, mut control, .. } = session;
         let replacement = self.replacement(&url).boxed();
         let (heartbeats, heartbeat_queue) = mpsc::channel(WIRE_QUEUE);
         let (entries, entry_queue) = mpsc::channel(WIRE_QUEUE);
         let (forwards, forward_queue) = mpsc::channel(WIRE_QUEUE);
-        let beat = Mutex::new((0, Instant::now()));
+        let last_heartbeat = Mutex::new((0, Instant::now()));
         let mut forwarder = data.clone();
         let (heartbeat_answers, entry_answers, forward_answers) = tokio::try_join!(
             control.append_entries(ReceiverStream::new(heartbeat_queue)),
@@ -352,7 +361,8 @@ impl Link {
             forwards: forward_answers.into_inner(),
         };
         let replicate_until_replaced = async {
-            let mut acknowledgements = pin!(self.bring_back_appends(&mut responses.entries, &beat));
+            let mut acknowledgements =
+                pin!(self.receive_append_responses(&mut responses.entries, &last_heartbeat));
             let next = tokio::select! {
                 Err(broken) = &mut acknowledgements => return Err(broken),
                 Err(broken) = self.deliver_entries(entries) => return Err(broken),
@@ -366,10 +376,10 @@ impl Link {
         // out behind the entries.
         let others = async {
             tokio::try_join!(
-                self.deliver_urgent(control, &heartbeats, &beat),
+                self.deliver_urgent(control, &heartbeats, &last_heartbeat),
                 self.deliver_forwards(forwards, outstanding),
-                self.bring_back_appends(&mut responses.heartbeats, &beat),
-                self.bring_back_forwards(&mut responses.forwards, outstanding),
+                self.receive_append_responses(&mut responses.heartbeats, &last_heartbeat),
+                self.receive_forward_responses(&mut responses.forwards, outstanding),
             )
         };
         let next = tokio::select! {
@@ -386,8 +396,9 @@ impl Link {
     async fn drain(self, responses: Responses, outstanding: OpenForwards) {
         let Responses { heartbeats, entries, mut forwards } = responses;
         let forwards = async {
-            let answered = timeout(DRAIN_TIMEOUT, self.bring_back_forwards(&mut forwards, &outstanding));
-            let Err(broken) = answered.await.unwrap_or(Err(Broken::NotDrained));
+            let answered =
+                timeout(DRAIN_TIMEOUT, self.receive_forward_responses(&mut forwards, &outstanding));
+            let Err(broken) = answered.await.unwrap_or(Err(LinkError::NotDrained));
             // An actor that has exited needs no outcomes.
             let _ = self.fail_forwards(outstanding, &broken).await;
         };
@@ -400,19 +411,19 @@ impl Link {
         &self,
         client: RaftClient<Channel>,
         appends: &mpsc::Sender<v1::AppendEntriesRequest>,
-        beat: &Beat,
-    ) -> Result<Never, Broken> {
+        last_heartbeat: &LastHeartbeat,
+    ) -> Result<Never, LinkError> {
         loop {
             match self.outbox.next_urgent().await {
-                Parcel::Vote(vote) => self.ask_for_vote(client.clone(), vote),
-                Parcel::TimeoutNow(request) => self.hand_over(client.clone(), request),
-                Parcel::Heartbeat(heartbeat) => {
+                OutboundMessage::Vote(vote) => self.ask_for_vote(client.clone(), vote),
+                OutboundMessage::TimeoutNow(request) => self.hand_over(client.clone(), request),
+                OutboundMessage::Heartbeat(heartbeat) => {
                     if !heartbeat.is_notice {
-                        *beat.lock().unwrap_or_else(PoisonError::into_inner) =
+                        *last_heartbeat.lock().unwrap_or_else(PoisonError::into_inner) =
                             (heartbeat.request_id, Instant::now());
                     }
                     let message = wire::append_to_wire(self.envelope(), &heartbeat, Vec::new());
-                    appends.send(message).await.map_err(|_| Broken::Ended)?;
+                    appends.send(message).await.map_err(|_| LinkError::Ended)?;
                 }
             }
         }
@@ -422,16 +433,16 @@ impl Link {
         &self,
         forwards: mpsc::Sender<v1::ForwardRequest>,
         outstanding: &OpenForwards,
-    ) -> Result<Never, Broken> {
+    ) -> Result<Never, LinkError> {
         // The link may break at any await, which ends this loop. So it first reserves a place in both channels: a
         // request taken from the outbox then leaves, or is reported, at once.
         let mut report = self.actor.reserve().await?;
         loop {
-            let place = forwards.reserve().await.map_err(|_| Broken::Ended)?;
+            let permit = forwards.reserve().await.map_err(|_| LinkError::Ended)?;
             match self.outbox.next_forward().await {
                 Ok(forward) => {
                     outstanding.lock().unwrap_or_else(PoisonError::into_inner).insert(forward.id);
-                    place.send(wire::forward_to_wire(self.envelope(), forward));
+                    permit.send(wire::forward_to_wire(self.envelope(), forward));
                 }
                 Err(id) => {
                     report.forward_done(id, Err(ForwardFailure::NotTaken));
@@ -456,7 +467,7 @@ impl Link {
                 }
                 Err(status) => {
                     learn_of_removal(&port, &status).await;
-                    debug!(status = wording::of_status(&status), "a vote request got no response");
+                    debug!(status = wording::status_message(&status), "a vote request got no response");
                 }
             }
         });
@@ -476,7 +487,9 @@ impl Link {
                     // An actor that has ended hands nothing over.
                     let _ = respond(&port, peer, envelope, response).await;
                 }
-                Err(status) => debug!(status = wording::of_status(&status), "a handover got no response"),
+                Err(status) => {
+                    debug!(status = wording::status_message(&status), "a handover got no response")
+                }
             }
         });
     }
@@ -484,7 +497,7 @@ impl Link {
     async fn deliver_entries(
         &self,
         appends: mpsc::Sender<v1::AppendEntriesRequest>,
-    ) -> Result<Never, Broken> {
+    ) -> Result<Never, LinkError> {
         loop {
             let (request, payloads) = self.outbox.next_append().await;
             let entries = match payloads {
@@ -493,7 +506,7 @@ impl Link {
             };
             if let Some(entries) = entries {
                 let message = wire::append_to_wire(self.envelope(), &request, entries);
-                appends.send(message).await.map_err(|_| Broken::Ended)?;
+                appends.send(message).await.map_err(|_| LinkError::Ended)?;
             }
         }
     }
@@ -509,12 +522,12 @@ impl Link {
         let entries = match blocking(move || reader.read(first, last, usize::MAX)).await {
             Ok(entries) => entries,
             Err(error) => {
-                let damaged = |index| Event::EntryDamaged { index, reason: error.to_string() };
+                let corrupt = |index| Event::EntryCorrupt { index, reason: error.to_string() };
                 match &error {
-                    ReadError::Corrupt { index, .. } => self.actor.report(damaged(*index)).await?,
+                    ReadError::Corrupt { index, .. } => self.actor.report(corrupt(*index)).await?,
                     // The disk does not say which of them it cannot read. If it is a later one, the next attempt begins
                     // closer to it.
-                    ReadError::Io { .. } => self.actor.report(damaged(first)).await?,
+                    ReadError::Io { .. } => self.actor.report(corrupt(first)).await?,
                     ReadError::Gone { .. } | ReadError::PastEnd { .. } | ReadError::Replaced { .. } => {
                         debug!(peer = %self.peer.name, %error, "entries for a peer have left the log");
                     }
@@ -526,13 +539,13 @@ impl Link {
         Ok(as_named.then_some(entries))
     }
 
-    async fn bring_back_appends(
+    async fn receive_append_responses(
         &self,
         answers: &mut Streaming<v1::AppendEntriesResponse>,
-        beat: &Beat,
-    ) -> Result<Never, Broken> {
+        last_heartbeat: &LastHeartbeat,
+    ) -> Result<Never, LinkError> {
         while let Some(answer) = answers.message().await? {
-            let (id, left_at) = *beat.lock().unwrap_or_else(PoisonError::into_inner);
+            let (id, left_at) = *last_heartbeat.lock().unwrap_or_else(PoisonError::into_inner);
             if id == answer.request_id {
                 self.round_trips.observe(left_at.elapsed().as_secs_f64());
             }
@@ -540,14 +553,14 @@ impl Link {
             let (envelope, response) = wire::append_response_from_wire(&answer);
             respond(&self.actor, self.peer.id, envelope, response).await?;
         }
-        Err(Broken::Ended)
+        Err(LinkError::Ended)
     }
 
-    async fn bring_back_forwards(
+    async fn receive_forward_responses(
         &self,
         answers: &mut Streaming<v1::ForwardResponse>,
         outstanding: &OpenForwards,
-    ) -> Result<Never, Broken> {
+    ) -> Result<Never, LinkError> {
         // As above: with a reserved place, a response is reported as soon as it is read. Otherwise it could be lost
         // with the link.
         let mut report = self.actor.reserve().await?;
@@ -559,14 +572,14 @@ impl Link {
                 report = self.actor.reserve().await?;
             }
         }
-        Err(Broken::Ended)
+        Err(LinkError::Ended)
     }
 
     /// Reports the forwarded requests that will get no response.
-    async fn fail_forwards(&self, outstanding: OpenForwards, broken: &Broken) -> Result<(), ActorGone> {
+    async fn fail_forwards(&self, outstanding: OpenForwards, broken: &LinkError) -> Result<(), ActorGone> {
         for id in outstanding.into_inner().unwrap_or_else(PoisonError::into_inner) {
             let failure = match broken {
-                Broken::Status(status) if wire::is_took_no_more(status) => ForwardFailure::NotTaken,
+                LinkError::Status(status) if wire::is_shutdown_status(status) => ForwardFailure::NotTaken,
                 broken => {
                     let reason = format!("the link to the leader {} broke: {broken}", self.peer.name);
                     ForwardFailure::Lost { reason }

@@ -15,7 +15,7 @@ use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
 
 /// How long a member may take to answer once it is connected.
-const PATIENCE: Duration = Duration::from_millis(800);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// How long connecting to a member may take.
 ///
@@ -60,7 +60,7 @@ impl Neighbours {
                 let channel = timeout(CONNECT_TIMEOUT, connecting)
                     .await
                     .map_err(|_| format!("no connection within {CONNECT_TIMEOUT:?}"))?;
-                let channel = channel.map_err(|error| wording::innermost(&error))?;
+                let channel = channel.map_err(|error| wording::root_cause(&error))?;
                 self.channels().entry(url.clone()).or_insert(channel).clone()
             }
         };
@@ -70,9 +70,9 @@ impl Neighbours {
             to: member.id.get(),
             run_id: 0,
         };
-        let answer = timeout(PATIENCE, RaftClient::new(channel).status(request)).await;
-        let answer = answer.map_err(|_| format!("no answer within {} ms", PATIENCE.as_millis()))?;
-        let answer = answer.map_err(|status| wording::of_status(&status))?.into_inner();
+        let answer = timeout(STATUS_TIMEOUT, RaftClient::new(channel).status(request)).await;
+        let answer = answer.map_err(|_| format!("no answer within {} ms", STATUS_TIMEOUT.as_millis()))?;
+        let answer = answer.map_err(|status| wording::status_message(&status))?.into_inner();
         v1::StatusResponse::decode(answer.status).map_err(|error| error.to_string())
     }
 

@@ -17,14 +17,14 @@ use std::time::Duration;
 use lograft_node::{Envelope, InstallRequest, PeerRequest, PeerResult, Refusal, SnapshotInfo};
 use lograft_raft as raft;
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseError, DatabaseFile, DatabaseReceiver, Progress, ReceiveError};
+use lograft_storage::snapshot::{Progress, ReceiveError, SnapshotError, SnapshotFile, SnapshotReceiver};
 use lograft_types::{ClusterId, Membership, Term};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, watch};
 use tokio::time::{Instant, interval_at, timeout};
 use tonic::{Status, Streaming};
 use tracing::{info, warn};
 
-use super::proof::Proof;
+use super::auth::PeerAuth;
 use super::service::{gone, refused};
 use super::wire;
 use lograft_actor::PeerHandle;
@@ -40,13 +40,13 @@ const MAX_CHUNK_BYTES: usize = 1 << 20;
 
 /// Responses that may wait between a stream and its connection. If the sender does not read them, this node stops
 /// reading its chunks.
-const ANSWERS: usize = 16;
+const RESPONSE_QUEUE: usize = 16;
 
 /// A stream ends after waiting this long for its next message.
-const PATIENCE: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a part of a file is kept, so that another stream can go on with it.
-const PART_PATIENCE: Duration = Duration::from_secs(120);
+const PARTIAL_FILE_TTL: Duration = Duration::from_secs(120);
 
 /// How often the last acknowledgement is repeated while the file is checked and installed.
 const REPEAT: Duration = Duration::from_secs(1);
@@ -72,9 +72,9 @@ enum IncomingFile {
     #[default]
     Nothing,
     /// A part of it, or all of it, but unchecked.
-    Part(DatabaseReceiver<HostOs>),
+    Part(SnapshotReceiver<HostOs>),
     /// All of it, checked. A start would take it once it has its name, so its sender is proved once more before that.
-    Verified(DatabaseReceiver<HostOs>, DatabaseFile<HostOs>),
+    Verified(SnapshotReceiver<HostOs>, SnapshotFile<HostOs>),
     /// It is durable under its name, but the node has not taken it yet, for example because an old leader sent it.
     Whole(SnapshotInfo, Membership),
 }
@@ -91,7 +91,7 @@ struct Stream<'a> {
     receiver: &'a Receiver,
     requests: Streaming<v1::InstallSnapshotRequest>,
     answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
-    proof: Proof,
+    auth: PeerAuth,
     envelope: Envelope,
     install: InstallRequest,
     turn: u64,
@@ -109,15 +109,15 @@ impl Receiver {
     /// Reads a stream, and returns the responses.
     pub(super) fn open(
         &self,
-        proof: Proof,
+        auth: PeerAuth,
         requests: Streaming<v1::InstallSnapshotRequest>,
     ) -> mpsc::Receiver<Result<v1::InstallSnapshotResponse, Status>> {
-        let (answers, answered) = mpsc::channel(ANSWERS);
+        let (answers, answered) = mpsc::channel(RESPONSE_QUEUE);
         let receiver = self.clone();
         spawn(async move {
-            if let Err(status) = receiver.receive(proof, requests, answers.clone()).await {
+            if let Err(status) = receiver.receive(auth, requests, answers.clone()).await {
                 // The sender may be gone.
-                let _ = timeout(PATIENCE, answers.send(Err(status))).await;
+                let _ = timeout(IDLE_TIMEOUT, answers.send(Err(status))).await;
             }
         });
         answered
@@ -125,17 +125,17 @@ impl Receiver {
 
     async fn receive(
         &self,
-        mut proof: Proof,
+        mut auth: PeerAuth,
         mut requests: Streaming<v1::InstallSnapshotRequest>,
         answers: mpsc::Sender<Result<v1::InstallSnapshotResponse, Status>>,
     ) -> Result<(), Status> {
         let Some(first) = next_message(&mut requests).await? else { return Ok(()) };
         let (envelope, install) = self.read(&first).await?;
-        self.prove(&mut proof, envelope).await?;
+        self.authenticate_sender(&mut auth, envelope).await?;
         // The node checks the envelope and the numbers before anything else.
         let asked = PeerRequest::Install(install.clone());
         match self.actor.call(envelope, asked).await.map_err(gone)? {
-            Err(Refusal::FileWanted(_)) => {}
+            Err(Refusal::SnapshotNeeded(_)) => {}
             // The node does not need the file, or an old leader sent it.
             answer => return answer_last(&answers, self.last_response(answer, &install)?).await,
         }
@@ -146,7 +146,7 @@ impl Receiver {
             return Err(Status::invalid_argument(message));
         }
         let turn = self.take_turn(install.term)?;
-        let mut stream = Stream { receiver: self, requests, answers, proof, envelope, install, turn };
+        let mut stream = Stream { receiver: self, requests, answers, auth, envelope, install, turn };
         let result = stream.run(first).await;
         if let Err(status) = &result {
             let (peer, index) = (stream.envelope.from, stream.install.file.last.index.get());
@@ -166,8 +166,8 @@ impl Receiver {
     }
 
     /// Refuses and counts a message from somebody else than it says, or from a member that was removed meanwhile.
-    async fn prove(&self, proof: &mut Proof, envelope: Envelope) -> Result<(), Status> {
-        match proof.check(envelope.from).await {
+    async fn authenticate_sender(&self, auth: &mut PeerAuth, envelope: Envelope) -> Result<(), Status> {
+        match auth.check(envelope.from).await {
             Ok(()) => Ok(()),
             Err(refusal) => Err(self.refuse(&refusal).await),
         }
@@ -211,7 +211,7 @@ impl Receiver {
     async fn clean_up(&self, turn: u64) {
         let (mut turns, mut stopping) = (self.turns.subscribe(), self.stopping.clone());
         tokio::select! {
-            () = tokio::time::sleep(PART_PATIENCE) => {}
+            () = tokio::time::sleep(PARTIAL_FILE_TTL) => {}
             _ = turns.wait_for(|now| now.number != turn) => return,
             // The next start removes it.
             _ = stopping.wait_for(|stop| *stop) => return,
@@ -240,7 +240,7 @@ impl Stream<'_> {
             }
             let Some(next) = self.next_message().await? else { return Ok(()) };
             self.check(&next).await?;
-            self.receiver.prove(&mut self.proof, self.envelope).await?;
+            self.receiver.authenticate_sender(&mut self.auth, self.envelope).await?;
             message = next;
         }
         let membership = self.repeating(self.finish(held)).await?;
@@ -275,11 +275,11 @@ impl Stream<'_> {
         let begun = blocking(move || {
             // Its temporary file goes first.
             *held = IncomingFile::Nothing;
-            let part = DatabaseReceiver::begin(HostOs, dir.dir(), id, size_bytes)?;
+            let part = SnapshotReceiver::begin(HostOs, dir.dir(), id, size_bytes)?;
             *held = IncomingFile::Part(part);
             Ok((held, 0))
         });
-        self.unless_over(begun).await?.map_err(|error| unfit(&error))
+        self.unless_over(begun).await?.map_err(|error| receive_error_status(&error))
     }
 
     /// Writes the data of a message. Returns where the next chunk must begin.
@@ -306,16 +306,16 @@ impl Stream<'_> {
                 }
             }
         });
-        self.unless_over(written).await?.map_err(|error| unfit(&error))
+        self.unless_over(written).await?.map_err(|error| receive_error_status(&error))
     }
 
     /// Reads the file back, checks it and gives it its name. Returns the configuration in it. If this stream loses its
     /// turn, the next one of this file goes on from here.
     async fn finish(&self, mut held: IncomingGuard) -> Result<Membership, Status> {
-        let mut proof = self.proof.clone();
+        let mut auth = self.auth.clone();
         loop {
             // The sender decides how long this takes, by the size of the file.
-            self.receiver.prove(&mut proof, self.envelope).await?;
+            self.receiver.authenticate_sender(&mut auth, self.envelope).await?;
             if let IncomingFile::Whole(file, membership) = &*held {
                 assert_eq!(file.id, self.install.file.id, "the file that was announced");
                 return Ok(membership.clone());
@@ -328,7 +328,7 @@ impl Stream<'_> {
                 }
                 stepped.map(|()| held)
             });
-            held = self.unless_over(stepped).await?.map_err(|error| of_file(&error))?;
+            held = self.unless_over(stepped).await?.map_err(|error| file_error_status(&error))?;
         }
     }
 
@@ -412,7 +412,7 @@ fn step(
     incoming: &mut IncomingFile,
     cluster: ClusterId,
     announced: SnapshotInfo,
-) -> Result<(), DatabaseError> {
+) -> Result<(), SnapshotError> {
     let mut verified = None;
     if let IncomingFile::Part(part) = incoming {
         let Progress::Done(file) = part.step()? else { return Ok(()) };
@@ -433,20 +433,20 @@ fn step(
 
 /// Whether a file is the one that was announced.
 fn check_header(
-    file: &DatabaseFile<HostOs>,
+    file: &SnapshotFile<HostOs>,
     cluster: ClusterId,
     announced: SnapshotInfo,
-) -> Result<(), DatabaseError> {
+) -> Result<(), SnapshotError> {
     let header = file.header();
     if header.cluster != cluster {
         let path = file.path().to_owned();
-        return Err(DatabaseError::Foreign { path, found: header.cluster, expected: cluster });
+        return Err(SnapshotError::Foreign { path, found: header.cluster, expected: cluster });
     }
     if header.last != announced.last {
         let reason = format!("it covers entries up to {}, not {}", header.last, announced.last);
-        return Err(file.damaged(reason));
+        return Err(file.corrupt(reason));
     }
-    header.configuration.check().map_err(|error| file.damaged(error.to_string()))
+    header.configuration.check().map_err(|error| file.corrupt(error.to_string()))
 }
 
 /// Drops what has arrived of a file.
@@ -463,14 +463,14 @@ async fn answer_last(
     last: v1::InstallSnapshotResponse,
 ) -> Result<(), Status> {
     // The sender may be gone.
-    let _ = timeout(PATIENCE, answers.send(Ok(last))).await;
+    let _ = timeout(IDLE_TIMEOUT, answers.send(Ok(last))).await;
     Ok(())
 }
 
 async fn next_message(
     requests: &mut Streaming<v1::InstallSnapshotRequest>,
 ) -> Result<Option<v1::InstallSnapshotRequest>, Status> {
-    let message = timeout(PATIENCE, requests.message()).await;
+    let message = timeout(IDLE_TIMEOUT, requests.message()).await;
     message.unwrap_or_else(|_| Err(Status::deadline_exceeded("no chunk came")))
 }
 
@@ -478,23 +478,23 @@ fn replaced() -> Status {
     Status::aborted("a newer transfer has taken its place")
 }
 
-fn unfit(error: &ReceiveError) -> Status {
+fn receive_error_status(error: &ReceiveError) -> Status {
     match error {
         ReceiveError::OutOfOrder { .. } | ReceiveError::PastSize { .. } => {
             Status::out_of_range(error.to_string())
         }
         ReceiveError::Crc { .. } => Status::data_loss(error.to_string()),
         ReceiveError::NoSpace { .. } => Status::resource_exhausted(error.to_string()),
-        ReceiveError::Failed(error) => of_file(error),
+        ReceiveError::Failed(error) => file_error_status(error),
     }
 }
 
-fn of_file(error: &DatabaseError) -> Status {
+fn file_error_status(error: &SnapshotError) -> Status {
     match error {
         error if error.is_disk_full() => Status::resource_exhausted(error.to_string()),
-        DatabaseError::Io { .. } => Status::internal(error.to_string()),
-        DatabaseError::Damaged { .. } => Status::data_loss(error.to_string()),
-        DatabaseError::Newer { .. } | DatabaseError::Foreign { .. } => {
+        SnapshotError::Io { .. } => Status::internal(error.to_string()),
+        SnapshotError::Corrupt { .. } => Status::data_loss(error.to_string()),
+        SnapshotError::Newer { .. } | SnapshotError::Foreign { .. } => {
             Status::failed_precondition(error.to_string())
         }
     }

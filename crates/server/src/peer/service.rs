@@ -2,13 +2,13 @@
 
 mod appends;
 pub(super) mod forwards;
-mod pulses;
+mod liveness;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use lograft_node::{ClientRequest, Envelope, Event, Introduction, Refusal, RequestError, ResponseBody};
+use lograft_node::{ClientRequest, Envelope, Event, HandshakeInfo, Refusal, RequestError, ResponseBody};
 use lograft_raft as raft;
 use lograft_types::{ClusterId, LogIndex, MemberChange, Membership, NodeId};
 use prost::Message;
@@ -19,12 +19,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 use tracing::{debug, info, warn};
 
+use super::auth::{Listed, PeerAuth, Registry, UNNAMED};
 use super::dialer::Dialer;
-use super::introduction::OwnIntroduction;
-use super::proof::{Listed, Proof, Registry, UNNAMED};
+use super::handshake_info::LocalHandshakeInfo;
 use super::receiver::Receiver;
 use super::wire;
-use crate::peer::join::{Caller, Newcomer, Verdict, join_response, judge};
+use crate::peer::join::{Caller, JoinVerdict, JoiningNode, evaluate_join, join_response};
 use lograft_actor::rate_limited_log::RecentLines;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::{done, spawn};
@@ -39,14 +39,14 @@ pub(crate) trait StatusSource: std::fmt::Debug + Send + Sync {
 }
 
 /// How long a member tries to learn the present members before it refuses a new directory. The new node waits for its answer.
-const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The service of package `lograft.v1` on the peer port.
 #[derive(Clone, Debug)]
 pub struct RaftService {
     actor: PeerHandle,
     handle: NodeHandle,
-    introduction: OwnIntroduction,
+    handshake_info: LocalHandshakeInfo,
     /// Who is a member, if this node does not know them yet; `None`: nobody else.
     registry: Option<Arc<Registry>>,
     /// What this node says about itself to members that ask.
@@ -58,7 +58,7 @@ pub struct RaftService {
     election_timeout: Duration,
     receiver: Receiver,
     /// What it has logged about others lately.
-    said: Arc<RecentLines>,
+    recent_logs: Arc<RecentLines>,
     /// True once the node has answered every request and takes no more.
     stopping: watch::Receiver<bool>,
 }
@@ -68,7 +68,7 @@ type BoxStream<T> = std::pin::Pin<Box<dyn tokio_stream::Stream<Item = Result<T, 
 impl RaftService {
     /// The service of one node.
     ///
-    /// It sends `introduction` in handshakes, and stores the database files of peers in `files`.
+    /// It sends `handshake_info` in handshakes, and stores the database files of peers in `files`.
     ///
     /// When `stopping` becomes true, each stream of forwarded requests ends after the responses that it still has to
     /// deliver. The peer then closes the link. The stream of appends stays open until then: if it ended first, the peer
@@ -76,7 +76,7 @@ impl RaftService {
     pub fn new(
         actor: PeerHandle,
         handle: NodeHandle,
-        introduction: OwnIntroduction,
+        handshake_info: LocalHandshakeInfo,
         files: SnapshotFiles,
         stopping: watch::Receiver<bool>,
     ) -> Self {
@@ -84,23 +84,24 @@ impl RaftService {
         Self {
             actor,
             handle,
-            introduction,
+            handshake_info,
             registry: None,
             status_source: None,
             dialer: Arc::default(),
             probation_ends: Instant::now(),
             election_timeout: Duration::from_secs(1),
             receiver,
-            said: Arc::default(),
+            recent_logs: Arc::default(),
             stopping,
         }
     }
 
     /// The same for a node that asks the members it knows about those that it does not. `listed`: those that its
     /// operator has told it.
-    pub(crate) fn asking(self, dialer: Dialer, listed: Vec<Listed>) -> Self {
-        let Introduction { name, incarnation, .. } = self.introduction.settled();
-        let registry = Registry::new(dialer, name.clone(), *incarnation, listed).of(self.handle.clone());
+    pub(crate) fn with_registry(self, dialer: Dialer, listed: Vec<Listed>) -> Self {
+        let HandshakeInfo { name, incarnation, .. } = self.handshake_info.fixed();
+        let registry =
+            Registry::new(dialer, name.clone(), *incarnation, listed).with_node(self.handle.clone());
         Self { registry: Some(Arc::new(registry)), ..self }
     }
 
@@ -110,7 +111,7 @@ impl RaftService {
     }
 
     /// The same for a node that tells the others its status.
-    pub(crate) fn reporting(self, source: Arc<dyn StatusSource>) -> Self {
+    pub(crate) fn with_status_source(self, source: Arc<dyn StatusSource>) -> Self {
         Self { status_source: Some(source), ..self }
     }
 
@@ -121,14 +122,14 @@ impl RaftService {
     }
 
     /// What authenticates a call with these extensions.
-    pub(super) fn proof(&self, call: &Extensions) -> Proof {
-        Proof::of(call, &self.actor, self.registry.clone())
+    pub(super) fn auth(&self, call: &Extensions) -> PeerAuth {
+        PeerAuth::new(call, &self.actor, self.registry.clone())
     }
 
     /// Refuses and counts a caller whose certificate belongs to no member.
     /// `must_be_known`: it is not enough that this node may not have heard of the member yet.
-    pub(super) async fn authenticate(&self, proof: &mut Proof, must_be_known: bool) -> Result<(), Status> {
-        let checked = if must_be_known { proof.check_known().await } else { proof.check(UNNAMED).await };
+    pub(super) async fn authenticate(&self, auth: &mut PeerAuth, must_be_known: bool) -> Result<(), Status> {
+        let checked = if must_be_known { auth.check_known().await } else { auth.check(UNNAMED).await };
         let Err(refusal) = checked else { return Ok(()) };
         Err(self.refuse(UNNAMED, &refusal).await)
     }
@@ -142,21 +143,26 @@ impl RaftService {
     }
 
     /// Refuses and counts a message from somebody else than it says.
-    async fn prove(&self, mut proof: Proof, from: NodeId) -> Result<(), Status> {
-        match proof.check(from).await {
+    async fn authenticate_sender(&self, mut auth: PeerAuth, from: NodeId) -> Result<(), Status> {
+        match auth.check(from).await {
             Ok(()) => Ok(()),
-            Err(refusal) => Err(self.refuse_unproved(from, None, refusal).await),
+            Err(refusal) => Err(self.refuse_unauthenticated(from, None, refusal).await),
         }
     }
 
     /// Refuses somebody whose certificate is no member's. Who was removed has to hear that: its name is nobody's since then.
-    async fn refuse_unproved(&self, from: NodeId, added_index: Option<LogIndex>, refusal: Refusal) -> Status {
-        let removal = self.actor.removal_of(from, added_index).await.ok().flatten();
+    async fn refuse_unauthenticated(
+        &self,
+        from: NodeId,
+        added_index: Option<LogIndex>,
+        refusal: Refusal,
+    ) -> Status {
+        let removal = self.actor.check_removed(from, added_index).await.ok().flatten();
         self.refuse(from, &removal.unwrap_or(refusal)).await
     }
 
     async fn refuse(&self, peer: NodeId, refusal: &Refusal) -> Status {
-        if self.said.is_news(format!("{peer} {refusal}")) {
+        if self.recent_logs.should_log(format!("{peer} {refusal}")) {
             warn!(%peer, %refusal, "a peer's message is refused");
         }
         // The caller must not wait for the count, and the actor may have ended.
@@ -166,8 +172,9 @@ impl RaftService {
 
     /// A node of another cluster looks for somebody here. If that is this node, which has another data directory, the node
     /// must not serve.
-    fn check_displacement(&self, hello: &v1::HandshakeRequest, proof: &Proof) {
-        let Some(caller) = Caller::of(hello).filter(|caller| proof.may_be(&caller.name, caller.cluster))
+    fn check_displacement(&self, hello: &v1::HandshakeRequest, auth: &PeerAuth) {
+        let Some(caller) =
+            Caller::from_handshake(hello).filter(|caller| auth.may_be(&caller.name, caller.cluster))
         else {
             return;
         };
@@ -178,18 +185,18 @@ impl RaftService {
         let Some(dialer) = self.dialer.lock().unwrap_or_else(PoisonError::into_inner).take() else { return };
         let service = self.clone();
         spawn(async move {
-            let newcomer = Newcomer {
-                name: service.introduction.settled().name.clone(),
-                incarnation: service.introduction.settled().incarnation,
+            let joining_node = JoiningNode {
+                name: service.handshake_info.fixed().name.clone(),
+                incarnation: service.handshake_info.fixed().incarnation,
                 feature_level: 0,
-                would_found: None,
+                bootstrap_cluster: None,
                 others: Vec::new(),
                 has_lasting_address: true,
                 is_local: false,
                 is_restored: false,
                 dialer: dialer.clone(),
             };
-            if let Some(Err(why)) = newcomer.ask_caller(caller).await {
+            if let Some(Err(why)) = joining_node.ask_caller(caller).await {
                 // An actor that has ended serves nobody.
                 let _ = service.actor.report(Event::Displaced { why: why.to_string() }).await;
             }
@@ -207,18 +214,21 @@ impl RaftService {
     }
 
     /// Judges a new directory by the members that this node knows: the newest ones, and those that are committed.
-    async fn judge(&self, asks: &v1::JoinRequest) -> Result<(Verdict, Membership, Membership), Status> {
+    async fn evaluate_join(
+        &self,
+        asks: &v1::JoinRequest,
+    ) -> Result<(JoinVerdict, Membership, Membership), Status> {
         let cluster = self.actor.identity().cluster;
         // A configuration that may not be committed yet can refuse a new directory, but never admits one.
         let newest = self.members(ClientRequest::NewestMembers).await?;
         let committed = self.members(ClientRequest::Members).await?;
-        let verdict = match judge(cluster, &newest, asks) {
-            refused @ Verdict::Refused(_) => refused,
+        let verdict = match evaluate_join(cluster, &newest, asks) {
+            refused @ JoinVerdict::Refused(_) => refused,
             _ if newest.index != committed.index => {
                 let why = "a configuration is not known to be committed yet: ask again";
                 return Err(Status::unavailable(why));
             }
-            _ => judge(cluster, &committed, asks),
+            _ => evaluate_join(cluster, &committed, asks),
         };
         Ok((verdict, newest, committed))
     }
@@ -227,7 +237,7 @@ impl RaftService {
     async fn catches_up(&self, newest: &Membership) -> Result<bool, Status> {
         match self
             .handle
-            .request(ClientRequest::Barrier, RequestOptions::with_timeout(CAUGHT_UP_WITHIN))
+            .request(ClientRequest::Barrier, RequestOptions::with_timeout(CATCH_UP_TIMEOUT))
             .await
         {
             Ok(_) => Ok(true),
@@ -235,7 +245,7 @@ impl RaftService {
             // It has joined, and knows only whom it was told of then.
             Err(_)
                 if newest.index == LogIndex::ZERO
-                    && self.introduction.settled().added_index > LogIndex::ZERO =>
+                    && self.handshake_info.fixed().added_index > LogIndex::ZERO =>
             {
                 Err(lags())
             }
@@ -260,49 +270,52 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::HandshakeRequest>,
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
-        let mut proof = self.proof(request.extensions());
+        let mut auth = self.auth(request.extensions());
         let hello = request.into_inner();
         if hello.cluster_id != self.actor.identity().cluster.get() {
-            self.check_displacement(&hello, &proof);
+            self.check_displacement(&hello, &auth);
         }
         let peer = NodeId::new(hello.from);
         if let Err(refusal) = wire::check_protocol(hello.protocol) {
             return Err(self.refuse(peer, &refusal).await);
         }
         self.admit(wire::envelope!(hello)).await?;
-        let heard = wire::heard_from_wire(hello.heard);
-        if let Err(refusal) = proof.check(peer).await {
-            if ![0, self.introduction.settled().incarnation].contains(&heard.incarnation) {
+        let watermark = wire::watermark_from_wire(hello.watermark);
+        if let Err(refusal) = auth.check(peer).await {
+            if ![0, self.handshake_info.fixed().incarnation].contains(&watermark.incarnation) {
                 // What a directory of another life knows of the node is of no use to it.
                 return Err(self.refuse(peer, &refusal).await);
             }
-            return Err(self.refuse_unproved(peer, Some(LogIndex::new(hello.added_index)), refusal).await);
+            return Err(self
+                .refuse_unauthenticated(peer, Some(LogIndex::new(hello.added_index)), refusal)
+                .await);
         }
         let (version, url) = (hello.version, hello.url);
-        let introduction = wire::introduction!(hello);
-        debug!(%peer, version, introduction.name, introduction.feature_level, "handshake");
-        match self.actor.meet(peer, introduction, heard).await.map_err(gone)? {
-            Ok(heard) => {
-                self.introduction.reached(url);
-                let (envelope, introduction) = (self.actor.envelope_to(peer), self.introduction.now());
-                Ok(Response::new(wire::handshake_response_to_wire(envelope, introduction, heard)))
+        let handshake_info = wire::handshake_info!(hello);
+        debug!(%peer, version, handshake_info.name, handshake_info.feature_level, "handshake");
+        match self.actor.accept_handshake(peer, handshake_info, watermark).await.map_err(gone)? {
+            Ok(watermark) => {
+                self.handshake_info.reached(url);
+                let (envelope, handshake_info) =
+                    (self.actor.envelope_to(peer), self.handshake_info.current());
+                Ok(Response::new(wire::handshake_response_to_wire(envelope, handshake_info, watermark)))
             }
             Err(refusal) => Err(self.refuse(peer, &refusal).await),
         }
     }
 
     async fn join(&self, request: Request<v1::JoinRequest>) -> Result<Response<v1::JoinResponse>, Status> {
-        let proof = self.proof(request.extensions());
+        let auth = self.auth(request.extensions());
         let asks = request.into_inner();
-        if let Err(refusal) = proof.check_name(&asks.name).and(wire::check_protocol(asks.protocol)) {
+        if let Err(refusal) = auth.check_name(&asks.name).and(wire::check_protocol(asks.protocol)) {
             return Err(self.refuse(UNNAMED, &refusal).await);
         }
         let cluster = self.actor.identity().cluster;
-        let (mut verdict, mut newest, mut committed) = self.judge(&asks).await?;
-        if matches!(verdict, Verdict::Refused(_)) && self.catches_up(&newest).await? {
-            (verdict, newest, committed) = self.judge(&asks).await?;
+        let (mut verdict, mut newest, mut committed) = self.evaluate_join(&asks).await?;
+        if matches!(verdict, JoinVerdict::Refused(_)) && self.catches_up(&newest).await? {
+            (verdict, newest, committed) = self.evaluate_join(&asks).await?;
         }
-        if !self.said.is_news(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
+        if !self.recent_logs.should_log(format!("{} {verdict:?} {:?}", asks.name, asks.peer_urls)) {
             // It asks until it knows what it is.
         } else if asks.peer_urls.is_empty() {
             info!(name = asks.name, ?verdict, "a new data directory asks to join");
@@ -311,24 +324,24 @@ impl Raft for RaftService {
         }
         let membership = match verdict {
             // It was added later, and knows only whom it was told of then.
-            Verdict::MayFound if self.introduction.settled().added_index > LogIndex::ZERO => {
+            JoinVerdict::MayBootstrap if self.handshake_info.fixed().added_index > LogIndex::ZERO => {
                 return Err(lags());
             }
-            Verdict::MayFound => {
-                let answer = Answer::MayFound.into();
+            JoinVerdict::MayBootstrap => {
+                let answer = Answer::MayBootstrap.into();
                 let (cluster_id, membership) = (cluster.get(), encoded(&committed)?);
                 let response = v1::JoinResponse { answer, cluster_id, membership, ..join_response() };
                 return Ok(Response::new(response));
             }
-            Verdict::Refused(reason) => {
+            JoinVerdict::Refused(reason) => {
                 let answer = Answer::Refused.into();
                 let named = newest.find(&asks.name).filter(|member| member.name == asks.name);
                 let (cluster_id, node_id) = (cluster.get(), named.map_or(0, |member| member.id.get()));
                 let response = v1::JoinResponse { answer, reason, cluster_id, node_id, ..join_response() };
                 return Ok(Response::new(response));
             }
-            Verdict::Known if asks.peer_urls.is_empty() => committed,
-            Verdict::Known => {
+            JoinVerdict::Known if asks.peer_urls.is_empty() => committed,
+            JoinVerdict::Known => {
                 let status = self.handle.status().await.map_err(|_| gone(ActorGone))?;
                 if status
                     .members
@@ -336,13 +349,13 @@ impl Raft for RaftService {
                     .any(|member| member.name == asks.name && !member.copy_urls.is_empty())
                 {
                     // A copy of the directory must not take the member's address.
-                    return Err(refused(&Refusal::RunsTwice { name: asks.name }));
+                    return Err(refused(&Refusal::DuplicateProcess { name: asks.name }));
                 }
                 let peer_urls = lograft_types::check_peer_urls(&asks.name, &asks.peer_urls);
                 let peer_urls = peer_urls.map_err(Status::invalid_argument)?;
                 self.change(MemberChange::Update { member: asks.name.clone(), peer_urls }).await?
             }
-            Verdict::Awaited => {
+            JoinVerdict::Awaited => {
                 let (name, incarnation) = (asks.name.clone(), asks.incarnation);
                 let feature_level = asks.feature_level;
                 // From now on, the cluster knows the node by its data directory.
@@ -370,14 +383,14 @@ impl Raft for RaftService {
         let (cluster, from, to) = (ClusterId::new(cluster_id), NodeId::new(from), NodeId::new(to));
         if from == self.actor.identity().node {
             // It asks whether it is reached at some URL, and learns by the refusal whether it is this process.
-            let Introduction { name, run_id: own, .. } = self.introduction.settled();
+            let HandshakeInfo { name, run_id: own, .. } = self.handshake_info.fixed();
             return Err(refused(&match run_id {
-                other if other != 0 && other != *own => Refusal::RunsTwice { name: name.clone() },
+                other if other != 0 && other != *own => Refusal::DuplicateProcess { name: name.clone() },
                 _ => Refusal::ImpossibleSender(from),
             }));
         }
         self.admit(Envelope { cluster, from, to, incarnation: 0 }).await?;
-        if let Err(refusal) = self.proof(request.extensions()).check_member(from).await {
+        if let Err(refusal) = self.auth(request.extensions()).check_member(from).await {
             return Err(self.refuse(from, &refusal).await);
         }
         let Some(source) = &self.status_source else {
@@ -393,32 +406,32 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::AppendEntriesRequest>>,
     ) -> Result<Response<Self::AppendEntriesStream>, Status> {
-        let proof = self.proof(request.extensions());
-        let most = self.handle.limits().max_stream_requests;
+        let auth = self.auth(request.extensions());
+        let max_requests = self.handle.limits().max_stream_requests;
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         Ok(Response::new(
-            appends::open(self.actor.clone(), proof, activity, request.into_inner(), most).await?,
+            appends::open(self.actor.clone(), auth, activity, request.into_inner(), max_requests).await?,
         ))
     }
 
-    async fn pulse(
+    async fn liveness(
         &self,
-        request: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<v1::PulseResponse>, Status> {
-        let proof = self.proof(request.extensions());
+        request: Request<Streaming<v1::LivenessRequest>>,
+    ) -> Result<Response<v1::LivenessResponse>, Status> {
+        let auth = self.auth(request.extensions());
         let activity = request.extensions().get::<Activity>().cloned().unwrap_or_default();
         // A task of its own: this future is dropped when the connection breaks, and the actor must learn of that.
-        done(tokio::spawn(pulses::receive(self.clone(), proof, activity, request.into_inner()))).await?;
-        Ok(Response::new(v1::PulseResponse {}))
+        done(tokio::spawn(liveness::receive(self.clone(), auth, activity, request.into_inner()))).await?;
+        Ok(Response::new(v1::LivenessResponse {}))
     }
 
     async fn request_vote(
         &self,
         request: Request<v1::RequestVoteRequest>,
     ) -> Result<Response<v1::RequestVoteResponse>, Status> {
-        let proof = self.proof(request.extensions());
+        let auth = self.auth(request.extensions());
         let (envelope, request) = wire::vote_from_wire(request.get_ref());
-        self.prove(proof, envelope.from).await?;
+        self.authenticate_sender(auth, envelope.from).await?;
         match self.actor.call(envelope, request).await.map_err(gone)? {
             Ok((to, raft::Response::RequestVote(response))) => {
                 let envelope = self.actor.envelope_to(to);
@@ -433,9 +446,9 @@ impl Raft for RaftService {
         &self,
         request: Request<v1::TimeoutNowRequest>,
     ) -> Result<Response<v1::TimeoutNowResponse>, Status> {
-        let proof = self.proof(request.extensions());
+        let auth = self.auth(request.extensions());
         let (envelope, request) = wire::timeout_now_from_wire(request.get_ref());
-        self.prove(proof, envelope.from).await?;
+        self.authenticate_sender(auth, envelope.from).await?;
         match self.actor.call(envelope, request).await.map_err(gone)? {
             Ok((to, raft::Response::TimeoutNow(response))) => {
                 let envelope = self.actor.envelope_to(to);
@@ -452,11 +465,11 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::ForwardRequest>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let most = self.handle.limits().max_stream_requests;
-        let (answers, answered) = mpsc::channel::<ForwardResult>(most);
-        let slots = Arc::new(Semaphore::new(most));
-        let proof = self.proof(request.extensions());
-        spawn(forwards::receive(self.clone(), proof, request.into_inner(), answers, Arc::clone(&slots)));
+        let max_requests = self.handle.limits().max_stream_requests;
+        let (answers, answered) = mpsc::channel::<ForwardResult>(max_requests);
+        let slots = Arc::new(Semaphore::new(max_requests));
+        let auth = self.auth(request.extensions());
+        spawn(forwards::receive(self.clone(), auth, request.into_inner(), answers, Arc::clone(&slots)));
         let responses = ReceiverStream::new(answered).map(move |reply| {
             slots.add_permits(1);
             Ok(wire::forward_response_to_wire(reply.id, reply.result))
@@ -470,7 +483,7 @@ impl Raft for RaftService {
             .map(|response| response.unwrap_or_else(|_| Ok(v1::ForwardResponse::default())));
         let stopping = self.stopping.clone();
         // Evaluated once all responses have been delivered.
-        let end = std::iter::once_with(move || stopping.borrow().then(|| Err(wire::took_no_more())));
+        let end = std::iter::once_with(move || stopping.borrow().then(|| Err(wire::shutdown_status())));
         Ok(Response::new(Box::pin(responses.chain(tokio_stream::iter(end.flatten())))))
     }
 
@@ -480,8 +493,8 @@ impl Raft for RaftService {
         &self,
         request: Request<Streaming<v1::InstallSnapshotRequest>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        let proof = self.proof(request.extensions());
-        Ok(Response::new(ReceiverStream::new(self.receiver.open(proof, request.into_inner()))))
+        let auth = self.auth(request.extensions());
+        Ok(Response::new(ReceiverStream::new(self.receiver.open(auth, request.into_inner()))))
     }
 }
 
@@ -493,22 +506,22 @@ async fn use_slot(slots: &Semaphore) {
 pub(super) fn refused(refusal: &Refusal) -> Status {
     let status = match refusal {
         Refusal::OtherCluster { .. }
-        | Refusal::OtherAddressee { .. }
+        | Refusal::OtherRecipient { .. }
         | Refusal::Removed { .. }
         | Refusal::OtherDirectory { .. }
-        | Refusal::OtherLife { .. }
-        | Refusal::RunsTwice { .. }
+        | Refusal::StaleIncarnation { .. }
+        | Refusal::DuplicateProcess { .. }
         | Refusal::TooOld { .. }
         | Refusal::OtherProtocol { .. }
         | Refusal::SecondLeader { .. }
         | Refusal::ImpossibleSender(_) => Status::failed_precondition(refusal.to_string()),
         Refusal::OtherCertificate { .. } => Status::permission_denied(refusal.to_string()),
-        Refusal::SpeaksForAnother { .. }
+        Refusal::SenderMismatch { .. }
         | Refusal::ImplausibleNumber { .. }
         | Refusal::TermZero
-        | Refusal::NoSequence { .. }
-        | Refusal::UnfitEntry { .. }
-        | Refusal::FileWanted(_)
+        | Refusal::OutOfSequence { .. }
+        | Refusal::InvalidEntry { .. }
+        | Refusal::SnapshotNeeded(_)
         | Refusal::Malformed(_) => Status::invalid_argument(refusal.to_string()),
     };
     wire::with_removal(status, refusal)

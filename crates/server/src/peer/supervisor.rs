@@ -12,23 +12,23 @@ use lograft_storage::{HostOs, LogReader};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Courier, Dialer, Link, OwnIntroduction};
+use super::{Dialer, Link, LocalHandshakeInfo, SnapshotSender};
 use lograft_actor::metrics::Metrics;
 use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::tasks::raise;
-use lograft_actor::{PeerHandle, PeerOutlets};
+use lograft_actor::{PeerHandle, PeerQueueHandle};
 
 /// Starts the links of a node. See the [module](self).
 #[derive(Debug)]
 pub struct Supervisor {
     /// The peers that the actor names.
-    pub(crate) outlets: mpsc::UnboundedReceiver<PeerOutlets>,
+    pub(crate) peer_queues: mpsc::UnboundedReceiver<PeerQueueHandle>,
     pub(crate) actor: PeerHandle,
     pub(crate) dialer: Dialer,
     pub(crate) files: SnapshotFiles,
     /// Reads older entries.
     pub(crate) reader: LogReader<HostOs>,
-    pub(crate) introduction: OwnIntroduction,
+    pub(crate) handshake_info: LocalHandshakeInfo,
     /// A peer that is silent for this long is considered dead.
     pub(crate) silence: Duration,
     /// They learn how long round trips take.
@@ -46,16 +46,16 @@ impl Supervisor {
     pub async fn run(mut self) {
         loop {
             tokio::select! {
-                Some(outlets) = self.outlets.recv() => self.begin(outlets),
+                Some(peer_queues) = self.peer_queues.recv() => self.begin(peer_queues),
                 Some(ended) = self.tasks.join_next() => raise(ended),
                 else => return,
             }
         }
     }
 
-    fn begin(&mut self, outlets: PeerOutlets) {
-        let PeerOutlets { peer, urls, outbox, transfers } = outlets;
-        let courier = Courier {
+    fn begin(&mut self, peer_queues: PeerQueueHandle) {
+        let PeerQueueHandle { peer, urls, outbox, transfers } = peer_queues;
+        let snapshot_sender = SnapshotSender {
             peer: peer.clone(),
             urls: urls.clone(),
             dialer: self.dialer.clone(),
@@ -63,7 +63,7 @@ impl Supervisor {
             files: self.files.clone(),
             transfers,
         };
-        self.tasks.spawn(courier.run().boxed());
+        self.tasks.spawn(snapshot_sender.run().boxed());
         let name = peer.name.clone();
         let link = Link {
             peer,
@@ -72,7 +72,7 @@ impl Supervisor {
             actor: self.actor.clone(),
             outbox,
             reader: self.reader.clone(),
-            introduction: self.introduction.clone(),
+            handshake_info: self.handshake_info.clone(),
             silence: self.silence,
             round_trips: self.metrics.round_trips(&name),
         };

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lograft_kv::{Command, Store};
-use lograft_node::{DiskWatermark, Envelope, Introduction, SnapshotInfo, SnapshotOrder};
+use lograft_node::{DiskWatermark, Envelope, HandshakeInfo, SnapshotInfo, SnapshotOrder};
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseFile, DatabaseHeader};
+use lograft_storage::snapshot::{SnapshotFile, SnapshotHeader};
 use lograft_types::{ClusterId, EntryId, Identity, LogIndex, Member, Membership, NodeId, Term, level};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -28,13 +28,13 @@ pub(super) const IDENTITY: Identity = Identity { cluster: CLUSTER, node: NodeId:
 /// The incarnation of its data directory.
 pub(super) const INCARNATION: u64 = 11;
 /// After this time a test fails instead of hanging.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The term of the last entry of each file.
 pub(super) const FILE_TERM: Term = Term::new(2);
 
 /// What node 1 says about itself.
-pub(super) fn introduction() -> Introduction {
-    Introduction {
+pub(super) fn handshake_info() -> HandshakeInfo {
+    HandshakeInfo {
         name: "n1".to_owned(),
         client_urls: vec!["http://n1:2379".to_owned()],
         peer_urls: vec!["http://n1:2380".to_owned()],
@@ -47,8 +47,8 @@ pub(super) fn introduction() -> Introduction {
 }
 
 /// The same for a node that nobody has reached yet.
-pub(super) fn own_introduction() -> super::OwnIntroduction {
-    super::OwnIntroduction::new(introduction(), None)
+pub(super) fn local_handshake_info() -> super::LocalHandshakeInfo {
+    super::LocalHandshakeInfo::new(handshake_info(), None)
 }
 
 /// Serves a peer. Returns its URL, and a sender that stops it when dropped.
@@ -63,7 +63,7 @@ pub(super) async fn serve(peer: impl Raft) -> (String, oneshot::Sender<()>) {
 }
 
 /// Writes the database file of a map with this many keys. Each takes about 1 KiB and was set by an entry of its own.
-pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, SnapshotInfo) {
+pub(super) async fn write(dir: &Path, keys: u64) -> (SnapshotFile<HostOs>, SnapshotInfo) {
     let mut store = Store::new();
     for number in 1..=keys {
         let value = Bytes::from(format!("{number:01000}"));
@@ -75,7 +75,7 @@ pub(super) async fn write(dir: &Path, keys: u64) -> (DatabaseFile<HostOs>, Snaps
         name: format!("n{number}"),
         peer_urls: vec![format!("http://n{number}:2380")],
     };
-    let header = DatabaseHeader {
+    let header = SnapshotHeader {
         cluster: CLUSTER,
         last: EntryId::new(FILE_TERM, LogIndex::new(keys)),
         revision: store.revision(),
@@ -101,8 +101,8 @@ pub(super) type Appends = Stream<v1::AppendEntriesRequest, v1::AppendEntriesResp
 pub(super) type Forwards = Stream<v1::ForwardRequest, v1::ForwardResponse>;
 
 /// What a peer at this URL says about itself.
-pub(super) fn introduction_of_peer(url: &str) -> Introduction {
-    Introduction {
+pub(super) fn peer_handshake_info(url: &str) -> HandshakeInfo {
+    HandshakeInfo {
         name: "n2".to_owned(),
         client_urls: vec!["http://n2:2379".to_owned()],
         peer_urls: vec![url.to_owned()],
@@ -117,7 +117,7 @@ pub(super) fn introduction_of_peer(url: &str) -> Introduction {
 /// The peer: it hands each stream to the test.
 struct Peer {
     /// Who it says it is, in the handshake and with its votes.
-    says: Says,
+    claims: PeerClaims,
     /// Where it is served.
     url: Arc<OnceLock<String>>,
     /// A permit for each stream that may open.
@@ -128,7 +128,7 @@ struct Peer {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Says {
+pub(super) struct PeerClaims {
     pub(super) in_handshake: NodeId,
     pub(super) with_votes: NodeId,
     pub(super) protocol: u32,
@@ -142,11 +142,11 @@ impl Raft for Peer {
     ) -> Result<Response<v1::HandshakeResponse>, Status> {
         // The channel has room for the handshakes of a test that does not read them.
         drop(self.handshakes.try_send(request.into_inner()));
-        let from = self.says.in_handshake;
+        let from = self.claims.in_handshake;
         let envelope = Envelope { cluster: IDENTITY.cluster, from, to: IDENTITY.node, incarnation: 12 };
-        let introduction = introduction_of_peer(self.url.get().map_or("", String::as_str));
-        let response = wire::handshake_response_to_wire(envelope, introduction, DiskWatermark::default());
-        Ok(Response::new(v1::HandshakeResponse { protocol: self.says.protocol, ..response }))
+        let handshake_info = peer_handshake_info(self.url.get().map_or("", String::as_str));
+        let response = wire::handshake_response_to_wire(envelope, handshake_info, DiskWatermark::default());
+        Ok(Response::new(v1::HandshakeResponse { protocol: self.claims.protocol, ..response }))
     }
 
     /// It knows only itself and this node.
@@ -156,13 +156,13 @@ impl Raft for Peer {
             name: name.to_owned(),
             peer_urls: vec![format!("http://{name}:2380")],
         };
-        let members = [member(IDENTITY.node, "n1"), member(self.says.in_handshake, "n5")];
+        let members = [member(IDENTITY.node, "n1"), member(self.claims.in_handshake, "n5")];
         let membership = Membership::first(&members).encode().expect("it is sound").into();
         let answer = v1::join_response::Answer::Joined.into();
         Ok(Response::new(v1::JoinResponse {
             answer,
             membership,
-            protocol: self.says.protocol,
+            protocol: self.claims.protocol,
             ..Default::default()
         }))
     }
@@ -194,7 +194,7 @@ impl Raft for Peer {
     ) -> Result<Response<v1::RequestVoteResponse>, Status> {
         Ok(Response::new(v1::RequestVoteResponse {
             cluster_id: IDENTITY.cluster.get(),
-            from: self.says.with_votes.get(),
+            from: self.claims.with_votes.get(),
             to: IDENTITY.node.get(),
             term: 1,
             vote_granted: true,
@@ -209,10 +209,10 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
-    async fn pulse(
+    async fn liveness(
         &self,
-        _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Response<v1::PulseResponse>, Status> {
+        _: Request<Streaming<v1::LivenessRequest>>,
+    ) -> Result<Response<v1::LivenessResponse>, Status> {
         Err(Status::unimplemented("this peer takes no pulses"))
     }
 
@@ -256,10 +256,10 @@ impl AtPeer {
     /// A link opens its streams. Returns those for heartbeats and forwarded requests, and keeps the one for entries.
     pub(super) async fn opened(&mut self) -> (Appends, Forwards) {
         self.open.add_permits(3);
-        let forwards = timeout(PATIENCE, self.forwards.recv()).await.expect("in time").expect("forwards");
+        let forwards = timeout(TIMEOUT, self.forwards.recv()).await.expect("in time").expect("forwards");
         let mut heartbeats = None;
         for _ in 0..2 {
-            let appends = timeout(PATIENCE, self.appends.recv()).await.expect("in time").expect("appends");
+            let appends = timeout(TIMEOUT, self.appends.recv()).await.expect("in time").expect("appends");
             let kind = if appends.remote == forwards.remote { &mut self.entries } else { &mut heartbeats };
             *kind = Some(appends);
         }
@@ -268,12 +268,12 @@ impl AtPeer {
 }
 
 /// Serves a peer that hands each stream to the test.
-pub(super) async fn peer(says: Says) -> AtPeer {
+pub(super) async fn peer(claims: PeerClaims) -> AtPeer {
     let (open, own_url) = (Arc::new(Semaphore::new(0)), Arc::new(OnceLock::new()));
     let (to_handshakes, handshakes) = mpsc::channel(4);
     let ((to_appends, appends), (to_forwards, forwards)) = (mpsc::channel(4), mpsc::channel(4));
     let peer = Peer {
-        says,
+        claims,
         url: Arc::clone(&own_url),
         open: Arc::clone(&open),
         handshakes: to_handshakes,
@@ -286,5 +286,5 @@ pub(super) async fn peer(says: Says) -> AtPeer {
 }
 
 pub(super) async fn next<Q, A>(stream: &mut Stream<Q, A>) -> Q {
-    timeout(PATIENCE, stream.requests.message()).await.expect("in time").expect("whole").expect("more")
+    timeout(TIMEOUT, stream.requests.message()).await.expect("in time").expect("whole").expect("more")
 }

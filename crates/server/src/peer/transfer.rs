@@ -20,7 +20,7 @@ use bytes::Bytes;
 use lograft_node::{Envelope, Event, Refusal, SnapshotInfo, Transfer};
 use lograft_raft::{InstallSnapshotResponse, Response};
 use lograft_storage::HostOs;
-use lograft_storage::database::{DatabaseError, DatabaseFile, SnapshotId};
+use lograft_storage::snapshot::{SnapshotError, SnapshotFile, SnapshotId};
 use lograft_types::{Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -52,17 +52,17 @@ const WINDOW_BYTES: u64 = 2 << 20;
 /// A transfer without an acknowledgement for this long is given up.
 ///
 /// 20 s: a worn-out disk may take seconds for a flush, and a slow network takes 2 MiB in this time at 100 KiB/s.
-const PATIENCE: Duration = Duration::from_secs(20);
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The first and the longest pause before a failure is reported.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(3200));
 
 /// How often a running transfer logs its progress.
-const NEWS: Duration = Duration::from_secs(5);
+const PROGRESS_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Sends database files to one peer. See the [module](self).
 #[derive(Debug)]
-pub struct Courier {
+pub struct SnapshotSender {
     /// The peer.
     pub peer: Member,
     /// Where to look for it now.
@@ -81,14 +81,14 @@ pub struct Courier {
 #[derive(Debug, thiserror::Error)]
 enum TransferError {
     #[error("the file cannot be read: {0}")]
-    File(#[from] DatabaseError),
-    #[error("no connection: {}", wording::innermost(.0))]
+    File(#[from] SnapshotError),
+    #[error("no connection: {}", wording::root_cause(.0))]
     Connect(#[from] tonic::transport::Error),
-    #[error("{}", wording::of_status(.0))]
+    #[error("{}", wording::status_message(.0))]
     Status(#[from] Status),
     #[error("the peer ended the stream")]
     Ended,
-    #[error("nothing was acknowledged for {} s", PATIENCE.as_secs())]
+    #[error("nothing was acknowledged for {} s", STALL_TIMEOUT.as_secs())]
     Stalled,
     #[error("node {node} is at its address: check the addresses of --initial-cluster")]
     OtherNode { node: NodeId },
@@ -126,7 +126,7 @@ struct TransferProgress {
     next_offset: u64,
 }
 
-impl Courier {
+impl SnapshotSender {
     /// Carries out transfers until `transfers` is closed, the actor has ended or the task is aborted.
     pub async fn run(self) {
         let mut transfers = self.transfers.clone();
@@ -137,7 +137,7 @@ impl Courier {
                 tokio::select! {
                     // A transfer that has ended is reported even if the next one is already waiting.
                     biased;
-                    told = self.carry(transfer, &mut failures) => match told {
+                    result = self.run_transfer(transfer, &mut failures) => match result {
                         Ok(()) => break,
                         Err(ActorGone) => return,
                     },
@@ -156,7 +156,7 @@ impl Courier {
     }
 
     /// Carries out one transfer, and reports its end. `failures`: how many have failed in a row.
-    async fn carry(&self, transfer: Transfer, failures: &mut usize) -> Result<(), ActorGone> {
+    async fn run_transfer(&self, transfer: Transfer, failures: &mut usize) -> Result<(), ActorGone> {
         match self.send(transfer, *failures).await {
             Ok((envelope, response)) => {
                 *failures = 0;
@@ -190,8 +190,8 @@ impl Courier {
     /// is to blame, and the same file is sent again.
     async fn check_file(&self, id: SnapshotId) -> Result<(), ActorGone> {
         let files = self.files.clone();
-        match blocking(move || files.damage(id)).await {
-            Some(error) => self.actor.report(Event::FileDamaged { id, reason: error.to_string() }).await,
+        match blocking(move || files.find_corruption(id)).await {
+            Some(error) => self.actor.report(Event::SnapshotCorrupt { id, reason: error.to_string() }).await,
             None => Ok(()),
         }
     }
@@ -213,7 +213,8 @@ impl Courier {
         // There is room for it.
         let _ = requests.try_send(announcement.clone());
         let opening = client.install_snapshot(ReceiverStream::new(queue));
-        let answers = timeout(PATIENCE, opening).await.map_err(|_| TransferError::Stalled)??.into_inner();
+        let answers =
+            timeout(STALL_TIMEOUT, opening).await.map_err(|_| TransferError::Stalled)??.into_inner();
 
         let progress = watch::Sender::new(TransferProgress { begun: None, next_offset: 0 });
         let sent = watch::Sender::new(0);
@@ -244,8 +245,8 @@ impl Courier {
         progress: &watch::Sender<TransferProgress>,
         sent: &watch::Sender<u64>,
     ) -> Result<(Envelope, InstallSnapshotResponse), TransferError> {
-        let mut told = Instant::now();
-        let mut deadline = Instant::now() + PATIENCE;
+        let mut last_logged = Instant::now();
+        let mut deadline = Instant::now() + STALL_TIMEOUT;
         loop {
             let answer = tokio::time::timeout_at(deadline, answers.message()).await;
             let answer = answer.map_err(|_| TransferError::Stalled)??.ok_or(TransferError::Ended)?;
@@ -259,9 +260,9 @@ impl Courier {
                 InstallAnswer::Received(next_offset) => next_offset,
             };
             let TransferProgress { begun, next_offset: before } = *progress.borrow();
-            let most = if begun.is_none() { file.size_bytes } else { *sent.borrow() };
-            if next_offset > most {
-                return Err(TransferError::Unsent { next_offset, sent: most });
+            let max_offset = if begun.is_none() { file.size_bytes } else { *sent.borrow() };
+            if next_offset > max_offset {
+                return Err(TransferError::Unsent { next_offset, sent: max_offset });
             }
             if begun.is_none() {
                 info!(
@@ -275,11 +276,11 @@ impl Courier {
             }
             // A peer that has the whole file repeats this while it checks and installs it.
             if begun.is_none() || next_offset > before || next_offset == file.size_bytes {
-                deadline = Instant::now() + PATIENCE;
+                deadline = Instant::now() + STALL_TIMEOUT;
                 progress.send_replace(TransferProgress { begun: begun.or(Some(next_offset)), next_offset });
             }
-            if told.elapsed() >= NEWS {
-                told = Instant::now();
+            if last_logged.elapsed() >= PROGRESS_LOG_INTERVAL {
+                last_logged = Instant::now();
                 info!(peer = %self.peer.name, next_offset, bytes = file.size_bytes, "the peer is receiving a database file");
             }
         }
@@ -288,7 +289,7 @@ impl Courier {
 
 /// Sends the chunks of a file, beginning at the offset that the peer gave. Returns only if it cannot go on.
 async fn push(
-    file: DatabaseFile<HostOs>,
+    file: SnapshotFile<HostOs>,
     announcement: v1::InstallSnapshotRequest,
     mut pace: Pace,
     requests: &mpsc::Sender<v1::InstallSnapshotRequest>,
@@ -297,12 +298,12 @@ async fn push(
 ) -> TransferError {
     loop {
         let offset = {
-            let has_room = |now: &TransferProgress| {
+            let has_capacity = |now: &TransferProgress| {
                 let offset = *sent.borrow();
                 now.begun.is_some() && offset < now.next_offset.saturating_add(WINDOW_BYTES)
             };
             // The sender lives as long as this does.
-            let _ = acknowledged.wait_for(has_room).await;
+            let _ = acknowledged.wait_for(has_capacity).await;
             *sent.borrow()
         };
         if offset == announcement.size_bytes {

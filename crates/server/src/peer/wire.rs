@@ -1,13 +1,13 @@
 //! Conversion between wire and domain for all messages between peers.
 
 use lograft_node::{
-    AppendRequest, DiskWatermark, Envelope, InstallRequest, Introduction, PeerRequest, Refusal, SnapshotInfo,
+    AppendRequest, DiskWatermark, Envelope, HandshakeInfo, InstallRequest, PeerRequest, Refusal, SnapshotInfo,
 };
 use lograft_raft::{
     AppendEntries, AppendEntriesResponse, AppendResult, InstallSnapshotResponse, RequestVote,
     RequestVoteResponse, Response, TimeoutNow, TimeoutNowResponse,
 };
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{Entry, EntryId, EntryKind, LogIndex, MAX_COUNTER, NodeId, Term};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
@@ -17,7 +17,8 @@ use lograft_proto::v1;
 mod forward;
 
 pub(super) use forward::{
-    forward_response_from_wire, forward_response_to_wire, forward_to_wire, is_took_no_more, took_no_more,
+    forward_response_from_wire, forward_response_to_wire, forward_to_wire, is_shutdown_status,
+    shutdown_status,
 };
 
 /// The version of the peer protocol. Raise it for a change that a feature level cannot make compatible.
@@ -42,9 +43,9 @@ macro_rules! envelope {
 pub(super) use envelope;
 
 /// The introduction in a handshake or in the response to one. Both carry it in fields of the same names.
-macro_rules! introduction {
+macro_rules! handshake_info {
     ($message:expr) => {
-        lograft_node::Introduction {
+        lograft_node::HandshakeInfo {
             name: $message.name,
             client_urls: $message.client_urls,
             peer_urls: $message.peer_urls,
@@ -56,58 +57,58 @@ macro_rules! introduction {
         }
     };
 }
-pub(super) use introduction;
+pub(super) use handshake_info;
 
 pub(super) fn handshake_to_wire(
     envelope: Envelope,
-    introduction: Introduction,
-    heard: DiskWatermark,
+    handshake_info: HandshakeInfo,
+    watermark: DiskWatermark,
 ) -> v1::HandshakeRequest {
     v1::HandshakeRequest {
         cluster_id: envelope.cluster.get(),
         from: envelope.from.get(),
         to: envelope.to.get(),
-        incarnation: introduction.incarnation,
-        feature_level: introduction.feature_level,
-        name: introduction.name,
-        client_urls: introduction.client_urls,
+        incarnation: handshake_info.incarnation,
+        feature_level: handshake_info.feature_level,
+        name: handshake_info.name,
+        client_urls: handshake_info.client_urls,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        peer_urls: introduction.peer_urls,
-        added_index: introduction.added_index.get(),
-        run_id: introduction.run_id,
-        heard: Some(heard_to_wire(heard)),
+        peer_urls: handshake_info.peer_urls,
+        added_index: handshake_info.added_index.get(),
+        run_id: handshake_info.run_id,
+        watermark: Some(watermark_to_wire(watermark)),
         is_search: false,
         url: String::new(),
-        has_peer_tls: introduction.has_peer_tls,
+        has_peer_tls: handshake_info.has_peer_tls,
         protocol: PROTOCOL,
     }
 }
 
 pub(super) fn handshake_response_to_wire(
     envelope: Envelope,
-    introduction: Introduction,
-    heard: DiskWatermark,
+    handshake_info: HandshakeInfo,
+    watermark: DiskWatermark,
 ) -> v1::HandshakeResponse {
     v1::HandshakeResponse {
         cluster_id: envelope.cluster.get(),
         from: envelope.from.get(),
         to: envelope.to.get(),
-        incarnation: introduction.incarnation,
-        feature_level: introduction.feature_level,
-        name: introduction.name,
-        client_urls: introduction.client_urls,
+        incarnation: handshake_info.incarnation,
+        feature_level: handshake_info.feature_level,
+        name: handshake_info.name,
+        client_urls: handshake_info.client_urls,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        peer_urls: introduction.peer_urls,
-        added_index: introduction.added_index.get(),
-        run_id: introduction.run_id,
-        heard: Some(heard_to_wire(heard)),
-        has_peer_tls: introduction.has_peer_tls,
+        peer_urls: handshake_info.peer_urls,
+        added_index: handshake_info.added_index.get(),
+        run_id: handshake_info.run_id,
+        watermark: Some(watermark_to_wire(watermark)),
+        has_peer_tls: handshake_info.has_peer_tls,
         protocol: PROTOCOL,
     }
 }
 
-fn heard_to_wire(DiskWatermark { incarnation, term, acknowledged }: DiskWatermark) -> v1::Heard {
-    v1::Heard {
+fn watermark_to_wire(DiskWatermark { incarnation, term, acknowledged }: DiskWatermark) -> v1::DiskWatermark {
+    v1::DiskWatermark {
         incarnation,
         term: term.get(),
         acknowledged_index: acknowledged.index.get(),
@@ -115,8 +116,9 @@ fn heard_to_wire(DiskWatermark { incarnation, term, acknowledged }: DiskWatermar
     }
 }
 
-pub(super) fn heard_from_wire(heard: Option<v1::Heard>) -> DiskWatermark {
-    let v1::Heard { incarnation, term, acknowledged_index, acknowledged_term } = heard.unwrap_or_default();
+pub(super) fn watermark_from_wire(watermark: Option<v1::DiskWatermark>) -> DiskWatermark {
+    let v1::DiskWatermark { incarnation, term, acknowledged_index, acknowledged_term } =
+        watermark.unwrap_or_default();
     let acknowledged = entry_id(acknowledged_term, acknowledged_index);
     DiskWatermark { incarnation, term: Term::new(term), acknowledged }
 }
@@ -455,7 +457,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_cannot_lead_says_so() {
+    fn an_append_response_reports_that_the_node_cannot_lead() {
         let envelope =
             Envelope { cluster: ClusterId::new(1), from: NodeId::new(2), to: NodeId::new(3), incarnation: 0 };
         for can_lead in [true, false] {

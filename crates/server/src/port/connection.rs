@@ -7,7 +7,7 @@
 //! | over HTTP/2, that does not answer a ping | after twice [`KEEPALIVE`] |
 //! | over HTTP/2, without a request | in order, after [`Timeouts::idle`], however it answers pings |
 //! | of a client | in order, after [`Timeouts::age`]; open watches go on |
-//! | whose certificate has expired, or is of an authority that is not trusted any more | in order, and after [`Timeouts::farewell`] at once |
+//! | whose certificate has expired, or is of an authority that is not trusted any more | in order, and after [`Timeouts::close_grace`] at once |
 //! | with a response that nobody reads | after [`Timeouts::unread`], or twice that |
 //!
 //! The time limit of a request's body is `--request-timeout`.
@@ -79,7 +79,7 @@ pub(crate) struct Timeouts {
     /// After its proof has ended, for what it still has to do.
     ///
     /// 10 s: longer than a request takes.
-    pub(crate) farewell: Duration,
+    pub(crate) close_grace: Duration,
 }
 
 impl Default for Timeouts {
@@ -89,7 +89,7 @@ impl Default for Timeouts {
             unread: Duration::from_secs(60),
             idle: Duration::from_secs(300),
             age: Duration::from_secs(60 * 60),
-            farewell: Duration::from_secs(10),
+            close_grace: Duration::from_secs(10),
         }
     }
 }
@@ -139,7 +139,7 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
     match handshakes.make(port.timeouts.first_bytes, tls.accept(stream)).await {
         // Its authority may be that of the clients, too.
         Some(Ok(AcceptedStream::Tls(_, Some(shown))))
-            if port.audience == Audience::Peers && !shown.certificate.is_of_node() =>
+            if port.audience == Audience::Peers && !shown.certificate.is_node_certificate() =>
         {
             handshakes.failed(format!("the certificate of {} is no node's", shown.certificate));
         }
@@ -149,11 +149,11 @@ pub(super) async fn serve(port: Port, stream: Stream, stopping: watch::Receiver<
             }
             let certificate = shown.as_ref().map(|shown| Arc::clone(&shown.certificate));
             let remote = Remote { from, certificate, is_private: true };
-            let proof_ends: BoxFuture<'static, ()> = match shown {
-                Some(shown) => Box::pin(tls.distrusts(shown)),
+            let certificate_invalidated: BoxFuture<'static, ()> = match shown {
+                Some(shown) => Box::pin(tls.wait_until_invalid(shown)),
                 None => Box::pin(pending()),
             };
-            serve_stream(port, stream, remote, proof_ends, stopping).await;
+            serve_stream(port, stream, remote, certificate_invalidated, stopping).await;
         }
         Some(Ok(AcceptedStream::Plain(stream))) => {
             handshakes.failed("the other side does not speak TLS: it has to use https://");
@@ -179,7 +179,7 @@ async fn serve_stream(
     port: Port,
     stream: impl Duplex + 'static,
     remote: Remote,
-    mut proof_ends: BoxFuture<'static, ()>,
+    mut certificate_invalidated: BoxFuture<'static, ()>,
     mut stopping: watch::Receiver<()>,
 ) {
     let timeouts = port.timeouts;
@@ -194,7 +194,7 @@ async fn serve_stream(
         if let Some(activity) = recorded.as_ref().filter(|_| !bytes.is_empty()) {
             activity.record();
         }
-        preface.hear(bytes);
+        preface.observe(bytes);
     });
     let stream = PacedStream::new(stream, Arc::clone(&usage));
     let is_client = port.audience == Audience::Clients;
@@ -251,11 +251,11 @@ async fn serve_stream(
                     served.as_mut().graceful_shutdown();
                 }
             }
-            () = &mut proof_ends, if cut.is_none() => {
+            () = &mut certificate_invalidated, if cut.is_none() => {
                 debug!("ending a connection: its certificate has expired, or its authority is not trusted any more");
                 leaving.store(true, Ordering::Relaxed);
                 served.as_mut().graceful_shutdown();
-                cut.set(Some(sleep(timeouts.farewell)));
+                cut.set(Some(sleep(timeouts.close_grace)));
             }
             Some(()) = OptionFuture::from(cut.as_mut().as_pin_mut()), if cut.is_some() => return,
             // The sender is never used: it is dropped when the server stops.
@@ -338,7 +338,7 @@ impl Preface {
         Self { matched: 0, spoken: Arc::default(), without_tls, frames: None, usage }
     }
 
-    fn hear(&mut self, bytes: &[u8]) {
+    fn observe(&mut self, bytes: &[u8]) {
         if let Some(handshakes) = self.without_tls.take()
             && bytes.first() == Some(&HANDSHAKE)
         {

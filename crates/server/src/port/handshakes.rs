@@ -17,20 +17,20 @@ use lograft_actor::rate_limited_log::RateLimitedLog;
 ///
 /// 4: beside 200 connections that only make handshakes, an open one then waits 45 ms, and without turns for seconds
 /// (measured with an unoptimised program).
-const AT_A_TIME: usize = 4;
+const MAX_CONCURRENT: usize = 4;
 
 /// The handshakes of one port.
 #[derive(Debug)]
 pub(crate) struct Handshakes {
     /// Clients or peers.
-    of: &'static str,
+    audience: &'static str,
     turns: Semaphore,
     failures: RateLimitedLog,
 }
 
 impl Handshakes {
-    pub(super) fn new(of: &'static str) -> Self {
-        Self { of, turns: Semaphore::new(AT_A_TIME), failures: RateLimitedLog::default() }
+    pub(super) fn new(audience: &'static str) -> Self {
+        Self { audience, turns: Semaphore::new(MAX_CONCURRENT), failures: RateLimitedLog::default() }
     }
 
     /// Makes a handshake. It waits for its turn whenever it could go on, and holds up no other while it waits for its client,
@@ -39,7 +39,7 @@ impl Handshakes {
     /// The time until a turn is not the client's. Otherwise, a busy node would end the handshakes of everybody in a flood.
     pub(super) async fn make<T>(
         &self,
-        mut patience: Duration,
+        mut remaining: Duration,
         handshake: impl Future<Output = T>,
     ) -> Option<T> {
         let mut handshake = pin!(handshake);
@@ -54,9 +54,9 @@ impl Handshakes {
             }
             let begun = Instant::now();
             // Whether it was woken in time or not: the rest of the time says it.
-            drop(timeout(patience, woken()).await);
-            patience = patience.saturating_sub(begun.elapsed());
-            if patience.is_zero() {
+            drop(timeout(remaining, woken()).await);
+            remaining = remaining.saturating_sub(begun.elapsed());
+            if remaining.is_zero() {
                 return None;
             }
         }
@@ -69,7 +69,7 @@ impl Handshakes {
 
     /// A handshake has failed, or did not begin where it should have.
     pub(super) fn failed(&self, why: impl Display) {
-        self.failures.tell(|others| warn!(port = self.of, others, "a TLS handshake failed: {why}"));
+        self.failures.record(|others| warn!(port = self.audience, others, "a TLS handshake failed: {why}"));
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     #[tokio::test]
     async fn between_a_few_handshakes_everything_else_has_its_turn() {
@@ -100,14 +100,14 @@ mod tests {
             let handshakes = Arc::clone(&handshakes);
             flood.spawn(async move {
                 let made = async { MADE.fetch_add(1, Ordering::Relaxed) };
-                handshakes.make(PATIENCE, made).await
+                handshakes.make(TIMEOUT, made).await
             });
         }
         let mut before = 0;
         while flood.try_join_next().is_some() || !flood.is_empty() {
             yield_now().await;
             let made = MADE.load(Ordering::Relaxed);
-            assert!(made - before <= AT_A_TIME, "{before} and then {made}");
+            assert!(made - before <= MAX_CONCURRENT, "{before} and then {made}");
             before = made;
         }
         assert_eq!(before, 100);
@@ -116,26 +116,26 @@ mod tests {
     #[tokio::test]
     async fn handshakes_that_wait_for_their_clients_hold_up_no_other() {
         let (handshakes, answer) = (Handshakes::new("clients"), Notify::new());
-        let slow = (0..2 * AT_A_TIME).map(|_| handshakes.make(PATIENCE, answer.notified()));
+        let slow = (0..2 * MAX_CONCURRENT).map(|_| handshakes.make(TIMEOUT, answer.notified()));
         let slow = futures_util::future::join_all(slow);
         let quick = async {
-            assert_eq!(handshakes.make(PATIENCE, async { "made" }).await, Some("made"));
+            assert_eq!(handshakes.make(TIMEOUT, async { "made" }).await, Some("made"));
             answer.notify_waiters();
         };
         let all = async { tokio::join!(slow, quick) };
-        timeout(PATIENCE, all).await.expect("nobody waits for a slow client");
+        timeout(TIMEOUT, all).await.expect("nobody waits for a slow client");
     }
 
     #[tokio::test]
     async fn only_the_time_of_the_client_counts() {
-        let (handshakes, patience) = (Handshakes::new("clients"), Duration::from_millis(50));
-        assert_eq!(handshakes.make(patience, std::future::pending::<()>()).await, None);
-        let turns = handshakes.turns.acquire_many(AT_A_TIME as u32).await.unwrap();
+        let (handshakes, remaining) = (Handshakes::new("clients"), Duration::from_millis(50));
+        assert_eq!(handshakes.make(remaining, std::future::pending::<()>()).await, None);
+        let turns = handshakes.turns.acquire_many(MAX_CONCURRENT as u32).await.unwrap();
         let node_is_busy = async {
-            tokio::time::sleep(3 * patience).await;
+            tokio::time::sleep(3 * remaining).await;
             drop(turns);
         };
-        let (made, ()) = tokio::join!(handshakes.make(patience, async { "made" }), node_is_busy);
+        let (made, ()) = tokio::join!(handshakes.make(remaining, async { "made" }), node_is_busy);
         assert_eq!(made, Some("made"));
     }
 }

@@ -34,7 +34,7 @@ const PRIVATE_DOMAINS: [&str; 4] = ["localhost", "local", "internal", "svc"];
 pub(crate) struct Hosts(Arc<BTreeSet<String>>);
 
 impl Hosts {
-    pub(crate) fn of(config: &ServerConfig) -> Self {
+    pub(crate) fn from_config(config: &ServerConfig) -> Self {
         let urls = config.advertise_client_urls.iter().chain([&config.peer_url]);
         Self::new(urls.map(HttpUrl::host).chain(config.allowed_hosts.iter().cloned()))
     }
@@ -56,7 +56,7 @@ impl Hosts {
         let headers =
             request.headers().get_all(HOST).iter().map(|host| String::from_utf8_lossy(host.as_bytes()));
         let mut names = headers.chain(uri.authority().map(|authority| authority.as_str().into()));
-        match names.find(|host| !self.are(host)) {
+        match names.find(|host| !self.allows(host)) {
             Some(host) => {
                 let host = quote(without_port(&host));
                 let message = format!(
@@ -71,7 +71,7 @@ impl Hosts {
     }
 
     /// Whether `host`, which may have a port, is the node and no site.
-    fn are(&self, host: &str) -> bool {
+    fn allows(&self, host: &str) -> bool {
         let host = comparable(without_port(host));
         let Some((_, domain)) = host.rsplit_once('.').filter(|_| !host.starts_with('[')) else {
             return true;
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_addresses_its_own_names_and_those_that_nobody_can_register() {
+    fn addresses_own_names_and_private_domains_are_allowed_hosts() {
         for host in [
             "127.0.0.1:2379",
             "127.0.0.1",

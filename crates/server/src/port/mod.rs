@@ -48,7 +48,7 @@ use tokio::task::JoinSet;
 use tracing::debug;
 
 use connection::Timeouts;
-use connection_limit::{Place, Places};
+use connection_limit::{ConnectionSlots, SlotResult};
 use handshakes::Handshakes;
 use hosts::Hosts;
 
@@ -69,7 +69,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 /// must not keep out the probes.
 ///
 /// 10 s: a probe makes a connection each time, and Prometheus connects again.
-const OBSERVER_PATIENCE: Duration = Duration::from_secs(10);
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a server waits for its open requests when it shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,7 +132,7 @@ pub(crate) struct Port {
     replaced: Option<ClusterId>,
     /// By which names it may be reached.
     hosts: Hosts,
-    places: Arc<Places>,
+    slots: Arc<ConnectionSlots>,
     grace: Grace,
 }
 
@@ -142,7 +142,7 @@ impl Port {
         let timeouts = match audience {
             Audience::Clients | Audience::Peers => Timeouts::default(),
             Audience::Observers => {
-                Timeouts { unread: OBSERVER_PATIENCE, idle: OBSERVER_PATIENCE, ..Timeouts::default() }
+                Timeouts { unread: OBSERVER_TIMEOUT, idle: OBSERVER_TIMEOUT, ..Timeouts::default() }
             }
         };
         Self {
@@ -156,28 +156,34 @@ impl Port {
             cluster: None,
             replaced: None,
             hosts: Hosts::default(),
-            places: Arc::new(Places::new(audience.as_str(), connections)),
+            slots: Arc::new(ConnectionSlots::new(audience.as_str(), connections)),
             grace,
         }
     }
 
     /// Exports the metrics of its connections and its memory.
-    pub(crate) fn measured(self, metrics: &Arc<Metrics>) -> Self {
-        let (places, handshakes) = (Arc::clone(&self.places), Arc::clone(&self.handshakes));
-        metrics.read("lograft_client_connections", "Connections of clients.", move || places.taken() as f64);
-        let places = Arc::clone(&self.places);
-        metrics.read("lograft_refused_connections", "Connections of clients that got no place.", move || {
-            places.refused() as f64
+    pub(crate) fn with_metrics(self, metrics: &Arc<Metrics>) -> Self {
+        let (slots, handshakes) = (Arc::clone(&self.slots), Arc::clone(&self.handshakes));
+        metrics.register_gauge("lograft_client_connections", "Connections of clients.", move || {
+            slots.taken() as f64
         });
+        let slots = Arc::clone(&self.slots);
+        metrics.register_counter(
+            "lograft_refused_connections_total",
+            "Connections of clients that got no place.",
+            move || slots.refused() as f64,
+        );
         let throttled = Arc::clone(&self.throttled);
-        metrics.read(
-            "lograft_slowed_connections",
+        metrics.register_counter(
+            "lograft_throttled_connections_total",
             "How often a connection sent much and asked for nothing.",
             move || throttled.total() as f64,
         );
-        metrics.read("lograft_tls_failures", "TLS handshakes of clients that failed.", move || {
-            handshakes.failures() as f64
-        });
+        metrics.register_counter(
+            "lograft_tls_failures_total",
+            "TLS handshakes of clients that failed.",
+            move || handshakes.failures() as f64,
+        );
         if let Routes::Api(front_end) = &self.routes {
             front_end.admission().register_metrics(metrics);
         }
@@ -185,22 +191,22 @@ impl Port {
     }
 
     /// The same for a restored cluster, which also takes requests that are meant for this one.
-    pub(crate) fn replacing(self, replaced: Option<ClusterId>) -> Self {
+    pub(crate) fn with_replaced_cluster(self, replaced: Option<ClusterId>) -> Self {
         Self { replaced, ..self }
     }
 
     /// The same for a node that notes what clients do.
-    pub(crate) fn audited(self, audit: Option<Arc<AuditLog>>) -> Self {
+    pub(crate) fn with_audit_log(self, audit: Option<Arc<AuditLog>>) -> Self {
         Self { audit, ..self }
     }
 
     /// The same for a node of this cluster.
-    pub(crate) fn of_cluster(self, cluster: ClusterId) -> Self {
+    pub(crate) fn with_cluster(self, cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..self }
     }
 
     /// The same for a node that may be reached by these names.
-    pub(crate) fn named(self, hosts: Hosts) -> Self {
+    pub(crate) fn with_hosts(self, hosts: Hosts) -> Self {
         Self { hosts, ..self }
     }
 
@@ -280,11 +286,11 @@ pub(crate) async fn serve(listener: Listener, port: Port, shutdown: impl Future<
                         connections.spawn(served);
                     }
                 }
-                Err(error) if is_of_a_connection(&error) => {
+                Err(error) if is_connection_error(&error) => {
                     debug!(%error, "a connection broke before it was accepted");
                 }
                 Err(error) => {
-                    port.places.no_descriptor(&error);
+                    port.slots.no_descriptor(&error);
                     pause.set(Some(tokio::time::sleep(ACCEPT_PAUSE)));
                 }
             },
@@ -305,30 +311,30 @@ fn admit(
     from: IpAddr,
     stopping: watch::Receiver<()>,
 ) -> Option<BoxFuture<'static, ()>> {
-    match Arc::clone(&port.places).take(from) {
-        Place::Served(place) => {
+    match Arc::clone(&port.slots).take(from) {
+        SlotResult::Served(slot) => {
             let served = connection::serve(port.clone(), stream, stopping);
             Some(Box::pin(async move {
                 served.await;
-                drop(place);
+                drop(slot);
             }))
         }
-        Place::TurnedAway(slot, error) => Some(Box::pin(async move {
+        SlotResult::TurnedAway(permit, error) => Some(Box::pin(async move {
             connection::turn_away(stream, error).await;
-            drop(slot);
+            drop(permit);
         })),
-        Place::Closed => None,
+        SlotResult::Closed => None,
     }
 }
 
 /// Whether an error of `accept` concerns one connection only. Any other error is a lack of file descriptors or of
 /// memory.
-fn is_of_a_connection(error: &io::Error) -> bool {
-    let of_a_connection = [
+fn is_connection_error(error: &io::Error) -> bool {
+    let connection_errors = [
         io::ErrorKind::ConnectionRefused,
         io::ErrorKind::ConnectionAborted,
         io::ErrorKind::ConnectionReset,
         io::ErrorKind::Interrupted,
     ];
-    of_a_connection.contains(&error.kind())
+    connection_errors.contains(&error.kind())
 }

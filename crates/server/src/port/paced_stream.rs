@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::usage::ConnectionUsage;
 
 /// More than this is sent before anything else is written.
-const MOST_BYTES: usize = 64 << 10;
+const MAX_UNSENT_BYTES: usize = 64 << 10;
 
 /// After this much was read, the other connections have their turn.
 ///
@@ -24,7 +24,7 @@ const TURN_BYTES: usize = 32 << 10;
 /// After this many frames of which nothing came, each further [`TURN_FRAMES`] cost a [`PAUSE`].
 ///
 /// 4096: the rest of a large body whose request was refused is 64 MiB of them.
-const NOISE_FRAMES: usize = 4096;
+const FLOOD_FRAMES: usize = 4096;
 
 /// They take a tenth of a millisecond.
 const TURN_FRAMES: usize = 512;
@@ -152,8 +152,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for PacedStream<S> {
         let mut inner = self.inner();
         ready!(inner.wait(context));
         let before = buffer.filled().len();
-        let most = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
-        let result = Pin::new(&mut (&mut inner.stream).take(most)).poll_read(context, buffer);
+        let max_bytes = if inner.is_crowded { CROWDED_TURN_BYTES as u64 } else { u64::MAX };
+        let result = Pin::new(&mut (&mut inner.stream).take(max_bytes)).poll_read(context, buffer);
         let read = buffer.filled().len() - before;
         inner.read_bytes = if result.is_pending() { 0 } else { inner.read_bytes + read };
         result
@@ -167,7 +167,7 @@ impl<S> Inner<S> {
             ready!(pause.as_mut().poll(context));
             self.pause = None;
         }
-        if self.usage.is_flooding(NOISE_FRAMES, TURN_FRAMES) {
+        if self.usage.is_flooding(FLOOD_FRAMES, TURN_FRAMES) {
             return self.pause.insert(Box::pin(sleep(PAUSE))).as_mut().poll(context);
         }
         let (_, begun) = self.usage.requests();
@@ -195,7 +195,7 @@ impl<S> Inner<S> {
 impl<S: AsyncWrite + Unpin> AsyncWrite for PacedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut inner = self.inner();
-        if inner.unsent.len() >= MOST_BYTES {
+        if inner.unsent.len() >= MAX_UNSENT_BYTES {
             ready!(inner.send(context))?;
         }
         inner.unsent.extend_from_slice(bytes);
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_only_makes_noise_is_read_slowly() {
+    async fn a_flooding_connection_is_throttled() {
         let (mut client, server) = duplex(1 << 20);
         let (mut gathered, usage) = gathered(server);
         let mut slowed = async |frames: usize| {
@@ -236,10 +236,10 @@ mod tests {
             gathered.read_exact(&mut [0]).await.unwrap();
             usage.throttled.total() - before
         };
-        assert_eq!(slowed(NOISE_FRAMES).await, 0);
+        assert_eq!(slowed(FLOOD_FRAMES).await, 0);
         assert_eq!(slowed(1).await, 1);
         usage.reset_flood_counter();
-        assert_eq!(slowed(NOISE_FRAMES).await, 0, "something has come of it");
+        assert_eq!(slowed(FLOOD_FRAMES).await, 0, "something has come of it");
     }
 
     #[tokio::test]
@@ -250,29 +250,29 @@ mod tests {
             gathered.write_all(part.as_bytes()).await.unwrap();
             gathered.flush().await.unwrap();
         }
-        let mut heard = [0; 100];
+        let mut received = [0; 100];
         let waits = std::future::poll_fn(|context| {
-            let mut buffer = ReadBuf::new(&mut heard);
+            let mut buffer = ReadBuf::new(&mut received);
             Poll::Ready(Pin::new(&mut client).poll_read(context, &mut buffer).is_pending())
         });
         assert!(waits.await, "nothing was sent yet");
         std::future::poll_fn(|context| gathered.send(context)).await.unwrap();
-        assert_eq!(client.read(&mut heard).await.unwrap(), "one, two".len());
+        assert_eq!(client.read(&mut received).await.unwrap(), "one, two".len());
         gathered.write_all(b"the rest").await.unwrap();
         gathered.shutdown().await.unwrap();
-        assert_eq!(client.read(&mut heard).await.unwrap(), "the rest".len());
-        assert_eq!(client.read(&mut heard).await.unwrap(), 0);
+        assert_eq!(client.read(&mut received).await.unwrap(), "the rest".len());
+        assert_eq!(client.read(&mut received).await.unwrap(), 0);
     }
 
     #[tokio::test]
-    async fn who_sends_a_lot_lets_others_go_first() {
+    async fn a_busy_connection_yields_to_others() {
         let (mut client, server) = duplex(1 << 20);
         client.write_all(&vec![b'x'; 3 * TURN_BYTES]).await.unwrap();
         let (mut gathered, _) = gathered(server);
-        let mut heard = vec![0; 3 * TURN_BYTES];
+        let mut received = vec![0; 3 * TURN_BYTES];
         let mut turn = async || {
             std::future::poll_fn(|context| {
-                let mut buffer = ReadBuf::new(&mut heard);
+                let mut buffer = ReadBuf::new(&mut received);
                 while buffer.remaining() > 0 {
                     let mut part = buffer.take(TURN_BYTES / 2);
                     if Pin::new(&mut gathered).poll_read(context, &mut part).is_pending() {
@@ -293,17 +293,17 @@ mod tests {
     async fn a_client_that_does_not_read_holds_up_its_connection() {
         let (mut client, server) = duplex(16);
         let (mut gathered, _) = gathered(server);
-        let most = vec![b'x'; MOST_BYTES];
-        gathered.write_all(&most).await.unwrap();
+        let max_bytes = vec![b'x'; MAX_UNSENT_BYTES];
+        gathered.write_all(&max_bytes).await.unwrap();
         let more = tokio::spawn(async move {
             gathered.write_all(b"more").await.unwrap();
             gathered.shutdown().await.unwrap();
         });
         tokio::task::yield_now().await;
         assert!(!more.is_finished(), "it waits for the client");
-        let mut heard = Vec::new();
-        client.read_to_end(&mut heard).await.unwrap();
-        assert_eq!(heard.len(), MOST_BYTES + "more".len());
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received.len(), MAX_UNSENT_BYTES + "more".len());
         more.await.unwrap();
     }
 }

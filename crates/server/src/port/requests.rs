@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use lograft_actor::Activity;
 use lograft_api::grpc::is_grpc;
 use lograft_api::{Served, Session};
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_service::Error;
 use tonic::codegen::Service as _;
 
@@ -138,7 +138,7 @@ impl Future for Responding {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         if self.needs_date {
-            let date = HeaderValue::try_from(httpdate::fmt_http_date(today()));
+            let date = HeaderValue::try_from(httpdate::fmt_http_date(system_time()));
             response.headers_mut().insert(DATE, date.expect("a date is ASCII"));
         }
         Poll::Ready(Ok(response.map(|body| OutgoingBody::new(body, request, reservation))))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::http;
 use lograft_actor::RequestOptions;
 use lograft_actor::snapshot_files::SnapshotFiles;
-use lograft_kv::{AccessChange, Command, KeyRight, Role, Signer};
+use lograft_kv::{AccessChange, Command, KeyPermission, Role, UserRef};
 use lograft_node::limits::{Limits, MIB};
 use lograft_node::{ClientRequest, Consistency, RequestError};
 use lograft_service::{Reason, ServiceConfig};
@@ -22,7 +22,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 use tonic_types::StatusExt;
 
-use crate::scripted_node::{CLUSTER, NODE, Port, database_file, node};
+use crate::scripted_node::{CLUSTER, NODE, Port, node, snapshot_file};
 use lograft_proto::v1;
 use lograft_proto::v1::cluster_client::ClusterClient;
 use lograft_proto::v1::kv_client::KvClient;
@@ -67,8 +67,8 @@ pub(super) fn writes(port: &Port) -> usize {
 
 async fn change_auth(port: &Port, change: AccessChange) {
     let mut command = Command::Access(change);
-    if port.handle.feed().guard().is_some() {
-        command = Command::By(Signer::User("root".to_owned()), Box::new(command));
+    if port.handle.feed().auth_state().is_some() {
+        command = Command::Authenticated(UserRef::User("root".to_owned()), Box::new(command));
     }
     port.handle.request(ClientRequest::Write(command), RequestOptions::default()).await.unwrap();
 }
@@ -76,7 +76,7 @@ async fn change_auth(port: &Port, change: AccessChange) {
 /// Enables auth, and returns the token of the user `root`, who may do everything.
 async fn enable_auth(port: &Port) -> String {
     let (root, secret) = (|| "root".to_owned(), token::new());
-    let keys = vec![KeyRight { prefix: Default::default(), read: true, write: true }];
+    let keys = vec![KeyPermission { prefix: Default::default(), read: true, write: true }];
     let sha256 = token::digest(&secret).unwrap();
     for change in [
         AccessChange::SetRole { name: root(), role: Role { operator: true, keys, ..Default::default() } },
@@ -142,7 +142,7 @@ async fn a_key_is_set_read_listed_and_deleted() {
 #[tokio::test]
 async fn a_file_is_written_and_streamed() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), 30, 20_000);
+    let file = snapshot_file(dir.path(), 30, 20_000);
     let (handle, script) = node(Limits::default());
     script.has_file((&file).into());
     let files = SnapshotFiles::new(dir.path(), CLUSTER);
@@ -302,7 +302,7 @@ async fn over_http_2_only_a_response_that_is_no_grpc_has_a_date() {
 }
 
 #[tokio::test]
-async fn each_error_of_the_node_has_its_code_and_says_what_is_certain() {
+async fn each_error_of_the_node_has_its_code_and_outcome() {
     let (port, mut kv) = port().await;
     let node = NodeId::new(7);
     let (refused, exhausted) = (Code::Unavailable, Code::ResourceExhausted);
@@ -321,13 +321,13 @@ async fn each_error_of_the_node_has_its_code_and_says_what_is_certain() {
         port.script.fail_with(error.clone());
         let status = kv.set(set("k", "v")).await.unwrap_err();
         assert_eq!((status.code(), status.message()), (code, error.to_string().as_str()));
-        let told = status.metadata().get(OUTCOME).map(|told| told.to_str().unwrap());
-        assert_eq!(told, outcome, "{error}");
+        let reported = status.metadata().get(OUTCOME).map(|reported| reported.to_str().unwrap());
+        assert_eq!(reported, outcome, "{error}");
     }
 }
 
 #[tokio::test]
-async fn pitfall_51_failed_is_never_said_of_a_write_whose_outcome_is_unknown() {
+async fn pitfall_51_a_write_whose_outcome_is_unknown_is_never_reported_as_failed() {
     let (port, mut kv) = port().await;
     port.script.fail_with(RequestError::UnknownOutcome { reason: "the leader was lost".to_owned() });
     let status = kv.set(set("k", "v")).await.unwrap_err();
@@ -337,11 +337,11 @@ async fn pitfall_51_failed_is_never_said_of_a_write_whose_outcome_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_condition_that_does_not_hold_tells_the_revision_found() {
+async fn a_failed_condition_returns_the_revision_found() {
     let (_port, mut kv) = port().await;
     kv.set(set("k", "v")).await.unwrap();
     let prefix = "not applied: the condition does not hold: if_mod_revision is";
-    for (key, asked, found, words) in [
+    for (key, asked, found, expected_text) in [
         ("k", 0, "2", "0 (no such key), but the key's mod_revision is 2"),
         ("k", 7, "2", "7, but the key's mod_revision is 2"),
         ("none", 7, "0", "7, but there is no such key (0)"),
@@ -352,7 +352,7 @@ async fn a_condition_that_does_not_hold_tells_the_revision_found() {
         let on_delete = kv.delete(conditional).await.unwrap_err();
         for status in [on_set, on_delete] {
             assert_eq!(status.code(), Code::FailedPrecondition);
-            assert_eq!(status.message(), format!("{prefix} {words}"));
+            assert_eq!(status.message(), format!("{prefix} {expected_text}"));
             assert_eq!(status.metadata().get(FOUND_MOD_REVISION).unwrap(), found);
             assert_eq!(status.metadata().get(OUTCOME).unwrap(), "not-applied");
         }
@@ -370,9 +370,9 @@ async fn deadlines_and_consistency_reach_the_node() {
     let mut timed = Request::new(v1::GetRequest { serializable: true, ..get("k") });
     timed.set_timeout(Duration::from_millis(1000));
     kv.get(timed).await.unwrap();
-    let mut patient = Request::new(get("k"));
-    patient.set_timeout(Duration::from_secs(3600));
-    kv.get(patient).await.unwrap();
+    let mut with_long_timeout = Request::new(get("k"));
+    with_long_timeout.set_timeout(Duration::from_secs(3600));
+    kv.get(with_long_timeout).await.unwrap();
     let seen: Vec<_> = port
         .script
         .seen()
@@ -470,7 +470,7 @@ async fn a_stream_keeps_many_leases_alive_and_ends_with_its_node() {
 }
 
 #[tokio::test]
-async fn a_stranger_gets_no_stream_of_keep_alives() {
+async fn an_unauthenticated_client_gets_no_stream_of_keep_alives() {
     let (port, _) = port().await;
     enable_auth(&port).await;
     let silent = tokio_stream::pending::<v1::KeepAliveRequest>();
@@ -491,7 +491,7 @@ async fn a_silent_stream_of_keep_alives_ends_when_its_token_is_revoked() {
 }
 
 #[tokio::test]
-async fn keep_alives_whose_responses_nobody_reads_give_their_places_back() {
+async fn keep_alives_with_unread_responses_release_their_slots() {
     let (port, _) = port().await;
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{}", port.address)).unwrap();
     let mut deaf = LeaseClient::new(endpoint.initial_stream_window_size(0).connect().await.unwrap());
@@ -508,7 +508,7 @@ async fn keep_alives_whose_responses_nobody_reads_give_their_places_back() {
 }
 
 #[tokio::test]
-async fn streams_of_reflection_are_few_and_leave_holders_their_places() {
+async fn reflection_streams_are_limited_and_leave_slots_for_lease_holders() {
     use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
     let (port, _) = port().await;
     let mut reflection = ServerReflectionClient::new(port.channel().await);

@@ -66,7 +66,7 @@ impl ConnectionUsage {
         }
         self.idle_frames.fetch_sub(forgiven, Ordering::Relaxed);
         self.throttled
-            .tell(|others| warn!(others, from = ?self.from, "throttling connection: HTTP/2 frame flood"));
+            .record(|others| warn!(others, from = ?self.from, "throttling connection: HTTP/2 frame flood"));
         true
     }
 

@@ -61,7 +61,7 @@ impl Port {
     /// Opens a port for this many connections, with these time limits.
     #[cfg(test)]
     pub(crate) async fn open_with(limits: Limits, connections: usize, timeouts: Timeouts) -> Self {
-        let configure = |port: port::Port| port.with_timeouts(timeouts).of_cluster(super::CLUSTER);
+        let configure = |port: port::Port| port.with_timeouts(timeouts).with_cluster(super::CLUSTER);
         Self::open_client(limits, ANY_ADDRESS, connections, configure).await
     }
 
@@ -72,7 +72,8 @@ impl Port {
 
     /// Opens the port of a node of this cluster at this address.
     pub async fn open_in_at(cluster: ClusterId, address: SocketAddr) -> Self {
-        Self::open_client(Limits::default(), address, MAX_CONNECTIONS, |port| port.of_cluster(cluster)).await
+        Self::open_client(Limits::default(), address, MAX_CONNECTIONS, |port| port.with_cluster(cluster))
+            .await
     }
 
     /// Opens a port with TLS.
@@ -91,7 +92,7 @@ impl Port {
 
     /// Opens this node's port for observers, for as many connections as 1024 file descriptors allow.
     pub(crate) async fn open_for_observers(&self) -> Self {
-        let connections = ConnectionLimits::of(1024, None, true).clients;
+        let connections = ConnectionLimits::new(1024, None, true).clients;
         let routes = Routes::Api(self.front_end.clone().expect("a client port"));
         let port = port::Port::new(Audience::Observers, routes, connections, GRACE);
         Self::serve(self.handle.clone(), self.script.clone(), self.front_end.clone(), port, ANY_ADDRESS).await

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{info, warn};
 
-use super::directory::founded_alone;
+use super::directory::mark_bootstrapped_alone;
 use crate::peer::Dialer;
 use crate::peer::join::AddressChange;
 use lograft_actor::{NodeHandle, RequestOptions};
@@ -22,16 +22,16 @@ use lograft_config::{HttpUrl, ServerConfig};
 use lograft_node::{ClientRequest, Header, MemberStatus, Refusal, RequestError};
 use lograft_proto::v1;
 use lograft_proto::v1::raft_client::RaftClient;
-use lograft_storage::{Directory, Meta, Standing};
+use lograft_storage::{Directory, MemberState, Meta};
 use lograft_types::MemberChange;
 
 /// How long a leader may take to answer.
-const LEADER_ANSWERS: Duration = Duration::from_secs(1);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two rounds of requests.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The member says so in its log if nobody finds it after this many rounds without a leader, and after each further
 /// [`ROUNDS_TO_REMINDER`].
-const ROUNDS_TO_NEWS: usize = 2;
+const ROUNDS_TO_WARNING: usize = 2;
 /// The member logs every so many rounds that its cluster does not know its address yet.
 const ROUNDS_TO_REMINDER: usize = 20;
 
@@ -90,8 +90,8 @@ enum Source {
 impl OwnAddress {
     /// A default address never moves a member that others can reach. A displaced member has always moved: it could not start
     /// otherwise.
-    pub(super) fn of(config: &ServerConfig, meta: &Meta) -> Self {
-        let displaced = (meta.standing == Standing::Displaced).then_some(&config.peer_url);
+    pub(super) fn from_config(config: &ServerConfig, meta: &Meta) -> Self {
+        let displaced = (meta.member_state == MemberState::Displaced).then_some(&config.peer_url);
         let given = config.given_peer_url().or(displaced);
         // Without either, it may be where it listens, if others can mean this machine by that.
         let is_local = |url: &String| HttpUrl::parse(url).is_ok_and(|url| url.is_loopback());
@@ -99,13 +99,13 @@ impl OwnAddress {
             !url.is_unspecified() && (!url.is_loopback() || known_peer_urls(meta).iter().all(is_local))
         };
         let is_tls = config.listen_peer_urls.iter().any(HttpUrl::is_tls);
-        let same_place = || {
+        let same_address = || {
             let known = HttpUrl::parse(known_peer_urls(meta).first()?).ok()?;
             let listens_there = config.listen_peer_urls.iter().any(|url| url.port() == known.port());
             (known.is_tls() != is_tls && listens_there).then(|| known.with_tls(is_tls))
         };
         // Without a list, it may only have begun to speak TLS.
-        let listed = config.listed_peer_url().cloned().or_else(same_place);
+        let listed = config.listed_peer_url().cloned().or_else(same_address);
         let listed = listed.as_ref();
         let url = given.or(listed).or(Some(&config.peer_url).filter(means_this));
         let source = match (given, listed) {
@@ -155,7 +155,7 @@ impl OwnAddress {
             {
                 for MemberStatus { name, peer_urls, .. } in others {
                     let Some(url) = peer_urls.first() else { continue };
-                    match moved.tell(&dialer, &name, url).await {
+                    match moved.send(&dialer, &name, url).await {
                         Ok(()) => {
                             info!(peer_url = moved.peer_url, "the cluster knows the new address");
                             return moved.peer_url.clone();
@@ -165,10 +165,10 @@ impl OwnAddress {
                 }
             }
             rounds += 1;
-            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_NEWS {
-                self.say_if_nobody_finds_it(&dialer, header, own, status.leader.is_some()).await;
+            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING {
+                self.warn_if_unreachable(&dialer, header, own, status.leader.is_some()).await;
             }
-            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_NEWS
+            if rounds % ROUNDS_TO_REMINDER == ROUNDS_TO_WARNING
                 && let Some(AddressClaim { moved, .. }) = &self.stated
             {
                 let why = refusals.join("; ");
@@ -183,7 +183,7 @@ impl OwnAddress {
 
     /// Through the leader, makes the configuration say where this member is, unless it does already. Returns that URL.
     async fn ask_the_leader(&self, handle: &NodeHandle, dialer: &Dialer) -> Result<String, RequestError> {
-        handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_ANSWERS)).await?;
+        handle.request(ClientRequest::Barrier, RequestOptions::with_timeout(LEADER_TIMEOUT)).await?;
         let status = handle.status().await.map_err(|_| RequestError::ShuttingDown)?;
         let own = status.members.into_iter().find(|member| member.id == status.header.node);
         let configured = own.map(|own| own.peer_urls).unwrap_or_default();
@@ -220,7 +220,7 @@ impl OwnAddress {
     }
 
     /// A member without a leader may be somewhere else than the others look for it.
-    async fn say_if_nobody_finds_it(
+    async fn warn_if_unreachable(
         &self,
         dialer: &Dialer,
         header: Header,
@@ -290,12 +290,12 @@ impl OwnAddress {
             };
             RaftClient::new(channel).status(request).await.err()
         };
-        let refusal = tokio::time::timeout(LEADER_ANSWERS, asked).await.ok().flatten()?;
-        let says = |what: Refusal| refusal.message() == what.to_string();
-        if says(Refusal::ImpossibleSender(own.node)) {
+        let refusal = tokio::time::timeout(LEADER_TIMEOUT, asked).await.ok().flatten()?;
+        let is_refusal = |what: Refusal| refusal.message() == what.to_string();
+        if is_refusal(Refusal::ImpossibleSender(own.node)) {
             return Some(Occupant::This);
         }
-        says(Refusal::RunsTwice { name: self.name.clone() }).then_some(Occupant::Copy)
+        is_refusal(Refusal::DuplicateProcess { name: self.name.clone() }).then_some(Occupant::Copy)
     }
 }
 
@@ -322,8 +322,8 @@ pub(super) async fn remember(
         let mut meta = before.clone();
         tokio::select! {
             biased;
-            Some(told) = moving.join_next() => {
-                meta = known_at(told.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
+            Some(announced) = moving.join_next() => {
+                meta = known_at(announced.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())), meta);
             }
             Ok(()) = reached_at.changed(), if reached.is_none() => reached.clone_from(&reached_at.borrow()),
             else => std::future::pending().await,
@@ -345,8 +345,8 @@ fn known_at(peer_url: String, meta: Meta) -> Meta {
         return meta;
     }
     // Away from the other cluster's address, a displaced node is a member of its own cluster again, and on probation anew.
-    let meta = match meta.standing {
-        Standing::Displaced => founded_alone(Meta { standing: Standing::Member, ..meta }),
+    let meta = match meta.member_state {
+        MemberState::Displaced => mark_bootstrapped_alone(Meta { member_state: MemberState::Member, ..meta }),
         _ => meta,
     };
     Meta { peer_url: Some(peer_url), ..meta }

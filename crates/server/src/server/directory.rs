@@ -5,20 +5,22 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use lograft_node::StartState;
-use lograft_storage::database::{self, DatabaseFile, database_path};
+use lograft_storage::snapshot::{self, SnapshotFile, snapshot_path};
 use lograft_storage::{
-    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, Meta, RecoveredLog, Standing,
+    Directory, FORMAT_VERSION, HostOs, Log, LogError, LogOptions, MemberState, Meta, RecoveredLog,
 };
 use lograft_types::file::check_symlinks;
-use lograft_types::{ClusterId, Founder, Identity, LogIndex, Member, NodeId};
+use lograft_types::{ClusterId, Identity, InitialMember, LogIndex, Member, NodeId};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::error::StartError;
 use super::ports::{Listeners, Ports, PortsTls};
-use super::routes::{bootstrap_peer_router, bootstrapping, newcomer_router};
+use super::routes::{bootstrap_client_router, bootstrap_peer_router, bootstrapping};
 use crate::peer::Dialer;
-use crate::peer::join::{FounderInfo, JoinResult, JoinedMember, MAX_CALLERS, Newcomer, NewcomerService};
+use crate::peer::join::{
+    InitialMemberInfo, JoinResult, JoinedMember, JoiningNode, JoiningNodeService, MAX_CALLERS,
+};
 use crate::server::systemd;
 use lograft_actor::snapshot_files::{SnapshotFiles, load_threads};
 use lograft_config::{ConfigError, NewIdentity, ServerConfig, StoredIdentity};
@@ -38,7 +40,7 @@ const PROBATION_S: u64 = 24 * 3600;
 pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     check_symlinks(&config.data_dir).map_err(StartError::DanglingSymlink)?;
     let is_alone = config.others().is_empty();
-    if is_alone && !config.may_found() && !Directory::is_founded(&config.data_dir) {
+    if is_alone && !config.may_bootstrap() && !Directory::is_initialized(&config.data_dir) {
         // Checked before anything is created: if the directory was only moved away, nothing may take its place.
         return Err(ConfigError::Contradiction(
             "--initial-cluster-state existing: there is nobody to ask: list the members of the cluster in --initial-cluster"
@@ -50,7 +52,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
     match directory.meta() {
         Some(meta) => {
             let has_moved = meta.peer_url.as_ref() != Some(&config.peer_url.to_string());
-            match check_standing(directory.path(), meta) {
+            match check_member_state(directory.path(), meta) {
                 // Elsewhere it is a cluster of its own.
                 Err(StartError::Displaced { .. }) if has_moved => {}
                 checked => checked?,
@@ -59,7 +61,7 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
                 identity: meta.identity(),
                 name: &meta.name,
                 cluster_token: meta.cluster_token.as_deref(),
-                is_first: matches!(meta.standing, Standing::Member | Standing::Restored)
+                is_first: matches!(meta.member_state, MemberState::Member | MemberState::Restored)
                     && meta.added_index == LogIndex::ZERO,
                 members: &meta.members,
             };
@@ -76,13 +78,13 @@ pub fn open_directory(config: &ServerConfig) -> Result<Directory, StartError> {
 ///
 /// # Errors
 /// [`StartError::Removed`], [`StartError::Outdated`] and [`StartError::Displaced`].
-pub(crate) fn check_standing(path: &Path, meta: &Meta) -> Result<(), StartError> {
+pub(crate) fn check_member_state(path: &Path, meta: &Meta) -> Result<(), StartError> {
     let (path, name) = (path.to_owned(), meta.name.clone());
-    match meta.standing {
-        Standing::Removed => Err(StartError::Removed { path }),
-        Standing::Outdated => Err(StartError::Outdated { path, name }),
-        Standing::Displaced => Err(StartError::Displaced { path, name }),
-        Standing::Joining | Standing::Restored | Standing::Member => Ok(()),
+    match meta.member_state {
+        MemberState::Removed => Err(StartError::Removed { path }),
+        MemberState::Outdated => Err(StartError::Outdated { path, name }),
+        MemberState::Displaced => Err(StartError::Displaced { path, name }),
+        MemberState::Joining | MemberState::Restored | MemberState::Member => Ok(()),
     }
 }
 
@@ -91,45 +93,46 @@ pub(crate) fn check_standing(path: &Path, meta: &Meta) -> Result<(), StartError>
 ///
 /// # Errors
 /// [`StartError`]: the directory cannot be used, or belongs to another node.
-pub fn found_directory(config: &ServerConfig) -> Result<(), StartError> {
+pub fn bootstrap_directory(config: &ServerConfig) -> Result<(), StartError> {
     let mut directory = open_directory(config)?;
-    if let Some(new) = directory.meta().filter(|meta| meta.standing == Standing::Joining).cloned() {
-        directory.update(founder(config, new, &BTreeMap::new())?)?;
+    if let Some(new) = directory.meta().filter(|meta| meta.member_state == MemberState::Joining).cloned() {
+        directory.update(initial_member_meta(config, new, &BTreeMap::new())?)?;
     }
     Ok(())
 }
 
 /// The metadata of a node that is one of the first members of a new cluster. `others`: what they have said about
 /// themselves.
-fn founder(
+fn initial_member_meta(
     config: &ServerConfig,
     meta: Meta,
-    others: &BTreeMap<String, FounderInfo>,
+    others: &BTreeMap<String, InitialMemberInfo>,
 ) -> Result<Meta, ConfigError> {
-    let meta = if meta.standing == Standing::Restored {
+    let meta = if meta.member_state == MemberState::Restored {
         meta
     } else {
-        let NewIdentity { identity: Identity { cluster, node }, members } = config.found(rand::random())?;
+        let NewIdentity { identity: Identity { cluster, node }, members } =
+            config.bootstrap_identity(rand::random())?;
         let cluster_token = Some(config.cluster_token().to_owned());
         Meta { cluster_id: cluster, node_id: node, members, cluster_token, ..meta }
     };
-    let own = FounderInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
-    let said =
+    let own = InitialMemberInfo { incarnation: meta.incarnation, feature_level: config.feature_level };
+    let info =
         |member: &Member| if member.id == meta.node_id { Some(&own) } else { others.get(&member.name) };
-    let known = meta.members.iter().filter_map(|member| Some((member.id, said(member)?)));
-    let founders = known.filter(|(_, said)| said.incarnation != 0).map(|(id, said)| Founder {
+    let known = meta.members.iter().filter_map(|member| Some((member.id, info(member)?)));
+    let initial_members = known.filter(|(_, info)| info.incarnation != 0).map(|(id, info)| InitialMember {
         id,
-        incarnation: said.incarnation,
-        feature_level: said.feature_level,
+        incarnation: info.incarnation,
+        feature_level: info.feature_level,
     });
     let is_alone = meta.members.len() == 1 && meta.restored_from.is_none();
-    let meta = Meta { standing: Standing::Member, founders: founders.collect(), ..meta };
-    Ok(if is_alone { founded_alone(meta) } else { meta })
+    let meta = Meta { member_state: MemberState::Member, initial_members: initial_members.collect(), ..meta };
+    Ok(if is_alone { mark_bootstrapped_alone(meta) } else { meta })
 }
 
 /// From now on, the node may turn out to be at the address of another cluster's member: see [`probation_left`].
-pub(super) fn founded_alone(meta: Meta) -> Meta {
-    Meta { founded_alone_s: Some(seconds_since_1970()), ..meta }
+pub(super) fn mark_bootstrapped_alone(meta: Meta) -> Meta {
+    Meta { bootstrapped_alone_s: Some(seconds_since_1970()), ..meta }
 }
 
 #[expect(
@@ -142,7 +145,7 @@ fn seconds_since_1970() -> u64 {
 
 /// For how long the address of a node that founded its cluster by itself may still turn out to be a member's.
 pub(super) fn probation_left(meta: &Meta) -> Option<Duration> {
-    let lasted_s = seconds_since_1970().saturating_sub(meta.founded_alone_s?);
+    let lasted_s = seconds_since_1970().saturating_sub(meta.bootstrapped_alone_s?);
     PROBATION_S.checked_sub(lasted_s).map(Duration::from_secs)
 }
 
@@ -157,17 +160,17 @@ pub(super) async fn become_member(
     tls: &PortsTls,
 ) -> Result<(), StartError> {
     let new = directory.meta().expect("the directory has an owner").clone();
-    let is_restored = new.standing == Standing::Restored;
-    let would_found = match config.may_found() {
+    let is_restored = new.member_state == MemberState::Restored;
+    let bootstrap_cluster = match config.may_bootstrap() {
         _ if is_restored => Some(new.cluster_id),
-        true => Some(config.found(0)?.identity.cluster),
+        true => Some(config.bootstrap_identity(0)?.identity.cluster),
         false => None,
     };
-    let newcomer = Newcomer {
+    let joining_node = JoiningNode {
         name: new.name.clone(),
         incarnation: new.incarnation,
         feature_level: config.feature_level,
-        would_found,
+        bootstrap_cluster,
         others: if is_restored { restored_with(config, &new)? } else { config.others() },
         // Members of the cluster that is lost may still look for this one.
         has_lasting_address: !is_restored && config.listen_peer_urls.iter().any(|url| url.port() != 0),
@@ -176,10 +179,10 @@ pub(super) async fn become_member(
         dialer: Dialer::new(tls.peers.clone(), None),
     };
     let (callers, mut called) = mpsc::channel(MAX_CALLERS);
-    let names: Vec<_> = newcomer.others.iter().map(|(name, _)| name.clone()).collect();
-    let service = NewcomerService {
+    let names: Vec<_> = joining_node.others.iter().map(|(name, _)| name.clone()).collect();
+    let service = JoiningNodeService {
         name: config.name.clone(),
-        would_found,
+        bootstrap_cluster,
         incarnation: new.incarnation,
         feature_level: config.feature_level,
         is_restored,
@@ -189,11 +192,11 @@ pub(super) async fn become_member(
     };
     let routes = bootstrap_peer_router(service);
     let (awaited, missing) = watch::channel(names);
-    let (waiting, (_serves, stopping)) = (newcomer_router(missing.clone()), watch::channel(false));
+    let (waiting, (_serves, stopping)) = (bootstrap_client_router(missing.clone()), watch::channel(false));
     let listeners = Listeners::bind(config, None).await?;
     let mut ports = Ports::new(config, waiting.clone(), waiting, routes).serve(listeners, tls, &stopping);
     systemd::ready(bootstrapping(&missing.borrow()).message());
-    let outcome = newcomer.ask(&mut called, &awaited).await;
+    let outcome = joining_node.ask(&mut called, &awaited).await;
     // The ports are bound again when the node serves.
     ports.shutdown().await;
     directory.update(member_meta(config, new, outcome?, directory.path())?)?;
@@ -207,12 +210,12 @@ fn member_meta(
     outcome: JoinResult,
     path: &Path,
 ) -> Result<Meta, StartError> {
-    let is_restored = new.standing == Standing::Restored;
+    let is_restored = new.member_state == MemberState::Restored;
     Ok(match outcome {
-        JoinResult::Founder(others) => founder(config, new, &others)?,
+        JoinResult::Bootstrap(others) => initial_member_meta(config, new, &others)?,
         // The others have counted on this directory, and have begun.
         JoinResult::Joined(joined) if is_restored && joined.identity == new.identity() => {
-            founder(config, new, &BTreeMap::new())?
+            initial_member_meta(config, new, &BTreeMap::new())?
         }
         JoinResult::Joined(_) if is_restored => {
             let why = "its cluster exists already: a node that joins it needs an empty directory";
@@ -222,15 +225,15 @@ fn member_meta(
             identity: Identity { cluster, node },
             added_index,
             members,
-            founders,
+            initial_members,
         }) => {
             Meta {
                 cluster_id: cluster,
                 node_id: node,
-                standing: Standing::Member,
+                member_state: MemberState::Member,
                 added_index,
                 members,
-                founders,
+                initial_members,
                 // Whoever added the member has said where it is.
                 peer_url: Some(config.peer_url.to_string()),
                 cluster_token: config.given_cluster_token().map(str::to_owned),
@@ -265,8 +268,8 @@ pub(crate) fn check_backup(directory: &Directory) -> Result<(), StartError> {
     let path = directory.path();
     let is_new = |meta: &&Meta| meta.restored_from.is_some() && !meta.has_log && !Directory::is_begun(path);
     let Some(meta) = directory.meta().filter(is_new) else { return Ok(()) };
-    let verified = |file: &DatabaseFile<HostOs>| lograft_node::verify(file, load_threads());
-    let newest = database::open_newest(&HostOs, path, meta.cluster_id, verified)?;
+    let verified = |file: &SnapshotFile<HostOs>| lograft_node::verify(file, load_threads());
+    let newest = snapshot::open_newest(&HostOs, path, meta.cluster_id, verified)?;
     if newest.found.is_some() {
         return Ok(());
     }
@@ -293,12 +296,12 @@ pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
         node_id: NodeId::new(0),
         name: config.name.clone(),
         incarnation: rand::random_range(1..=u64::MAX),
-        standing: Standing::Joining,
+        member_state: MemberState::Joining,
         added_index: LogIndex::ZERO,
         members: Vec::new(),
-        founders: Vec::new(),
+        initial_members: Vec::new(),
         has_log: false,
-        founded_alone_s: None,
+        bootstrapped_alone_s: None,
         replaces: None,
         peer_url: None,
         reached_at: None,
@@ -308,22 +311,22 @@ pub(crate) fn new_meta(config: &ServerConfig) -> Meta {
 }
 
 /// Adds to an error of the log what to do if the damage cannot be repaired.
-fn damaged(dir: &Path, name: &str, database: &StartState, error: LogError) -> StartError {
-    let is_damage =
+fn with_corruption_advice(dir: &Path, name: &str, start_state: &StartState, error: LogError) -> StartError {
+    let is_corruption =
         matches!(error, LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. });
-    if !is_damage {
+    if !is_corruption {
         return error.into();
     }
     let replace =
         format!("move the directory away, and give the node a new one with `lograft member replace {name}`");
-    let restore = match database.files.first() {
+    let restore = match start_state.files.first() {
         Some(file) => format!(
             "{} is whole: a copy of it is a backup for `lograft restore`, unless you have a newer one",
-            database_path(dir, file.last.index).display()
+            snapshot_path(dir, file.last.index).display()
         ),
         None => "restore your newest backup".to_owned(),
     };
-    let advice = if database.membership.voters.len() > 1 {
+    let advice = if start_state.membership.voters.len() > 1 {
         format!("If the damage cannot be repaired, and the other members are a majority, {replace}")
     } else {
         // The cluster may have grown since.
@@ -331,14 +334,14 @@ fn damaged(dir: &Path, name: &str, database: &StartState, error: LogError) -> St
             "If the damage cannot be repaired, and the cluster has other members, {replace}; if it has none, {restore}"
         )
     };
-    StartError::Damaged { error, advice }
+    StartError::CorruptLog { error, advice }
 }
 
 /// A data directory, read and ready to be written.
 pub(super) struct OpenDirectory {
     pub(super) directory: Directory,
     pub(super) files: SnapshotFiles,
-    pub(super) database: StartState,
+    pub(super) start_state: StartState,
     pub(super) log: Log<HostOs>,
     pub(super) recovered: RecoveredLog,
 }
@@ -351,15 +354,16 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
     let files = SnapshotFiles::new(directory.path(), identity.cluster);
     // The disk reads the log while the processor loads the database file.
     let fresh = Log::refresh(HostOs, directory.path());
-    let mut database = files.open(&meta.members)?;
-    database.membership = database.membership.with_founders(&meta.founders);
+    let mut start_state = files.open(&meta.members)?;
+    start_state.membership = start_state.membership.with_initial_members(&meta.initial_members);
     let options = LogOptions {
         min_segment_bytes: config.limits.min_segment_bytes,
         max_segment_bytes: config.limits.max_segment_bytes,
         ..LogOptions::default()
     };
-    let opened = fresh.and_then(|fresh| fresh.open(identity, options, database.last()));
-    let (log, recovered) = opened.map_err(|error| damaged(directory.path(), &meta.name, &database, error))?;
+    let opened = fresh.and_then(|fresh| fresh.open(identity, options, start_state.last()));
+    let (log, recovered) =
+        opened.map_err(|error| with_corruption_advice(directory.path(), &meta.name, &start_state, error))?;
     directory.log_begun()?;
     if let Some(repair) = &recovered.repaired {
         warn!(
@@ -370,12 +374,12 @@ pub(super) fn open(config: &ServerConfig, mut directory: Directory) -> Result<Op
         );
     }
     // The log may not reach back to an older file, as after an install.
-    database.files.retain(|file| file.last.index >= recovered.log_start.index);
+    start_state.files.retain(|file| file.last.index >= recovered.log_start.index);
     info!(
         entries = recovered.entries.len(),
         committed = recovered.committed.get(),
         term = recovered.hard_state.term.get(),
         "recovered the log"
     );
-    Ok(OpenDirectory { directory, files, database, log, recovered })
+    Ok(OpenDirectory { directory, files, start_state, log, recovered })
 }

@@ -89,22 +89,22 @@ pub(crate) struct Exposure {
 #[derive(Clone, Debug)]
 struct AddressGroup {
     /// Clients or peers.
-    of: &'static str,
+    audience: &'static str,
     urls: Vec<HttpUrl>,
     tls: Option<Arc<Tls>>,
 }
 
 impl Exposure {
     /// Adds a port.
-    pub(crate) fn with(mut self, of: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
-        self.ports.push(AddressGroup { of, urls: urls.to_vec(), tls });
+    pub(crate) fn with(mut self, audience: &'static str, urls: &[HttpUrl], tls: Option<Arc<Tls>>) -> Self {
+        self.ports.push(AddressGroup { audience, urls: urls.to_vec(), tls });
         self
     }
 
     fn ports(&self) -> Vec<PortStatus> {
         let seconds = |time: SystemTime| time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let status = |port: &AddressGroup| PortStatus {
-            audience: port.of,
+            audience: port.audience,
             is_tls: port.urls.iter().all(HttpUrl::is_tls),
             certificate_expires_s: port.tls.as_deref().map(Tls::expires).map_or(0, seconds),
             ca_expires_s: port.tls.as_deref().and_then(Tls::ca_expires).map_or(0, seconds),
@@ -114,19 +114,19 @@ impl Exposure {
 
     /// What is unsafe, or will soon not work any more.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let of_port = |port: &AddressGroup| {
-            let of = port.of;
-            let despite = if of == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
+        let port_warnings = |port: &AddressGroup| {
+            let audience = port.audience;
+            let despite = if audience == Audience::Peers.as_str() { ", even with auth enabled" } else { "" };
             let open = port.urls.iter().find(|url| !url.is_tls() && !url.is_loopback()).map(|url| {
                 format!(
-                    "{url} for {of} has no TLS: whoever reaches that port can read and change everything{despite}; use https://"
+                    "{url} for {audience} has no TLS: whoever reaches that port can read and change everything{despite}; use https://"
                 )
             });
-            let of_files = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
+            let file_warnings = port.tls.as_ref().map(|tls| tls.warnings()).unwrap_or_default();
             open.into_iter()
-                .chain(of_files.into_iter().map(move |warning| format!("TLS for {of}: {warning}")))
+                .chain(file_warnings.into_iter().map(move |warning| format!("TLS for {audience}: {warning}")))
         };
-        self.ports.iter().flat_map(of_port).collect()
+        self.ports.iter().flat_map(port_warnings).collect()
     }
 }
 
@@ -136,13 +136,13 @@ mod tests {
 
     #[test]
     fn only_a_plaintext_peer_port_beyond_loopback_bypasses_auth() {
-        for (of, url, warns) in [
+        for (audience, url, warns) in [
             (Audience::Peers, "http://0.0.0.0:2380", true),
             (Audience::Peers, "http://127.0.0.1:2380", false),
             (Audience::Peers, "https://0.0.0.0:2380", false),
             (Audience::Clients, "http://0.0.0.0:2379", false),
         ] {
-            let exposure = Exposure::default().with(of.as_str(), &[HttpUrl::parse(url).unwrap()], None);
+            let exposure = Exposure::default().with(audience.as_str(), &[HttpUrl::parse(url).unwrap()], None);
             let count = exposure.warnings().iter().filter(|warning| warning.contains("auth enabled")).count();
             assert_eq!(count, usize::from(warns), "{url}");
         }

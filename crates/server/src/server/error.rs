@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use lograft_storage::database::DatabaseError;
+use lograft_storage::snapshot::SnapshotError;
 use lograft_storage::{DirectoryError, LogError};
 
 use crate::peer::join::JoinRefusal;
@@ -22,13 +22,13 @@ pub enum StartError {
     Identity(#[from] ConfigError),
     /// The database files cannot be used.
     #[error(transparent)]
-    Database(#[from] DatabaseError),
+    Snapshot(#[from] SnapshotError),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The log is damaged.
     #[error("{error}. {advice} (docs/OPERATIONS.md, \"A log is damaged\")")]
-    Damaged {
+    CorruptLog {
         /// What is wrong, and where.
         error: LogError,
         /// What to do if it cannot be repaired.
@@ -81,10 +81,10 @@ pub enum StartError {
         name: String,
     },
     /// The files for TLS cannot be used.
-    #[error("TLS for {of}: {why}")]
+    #[error("TLS for {audience}: {why}")]
     Tls {
         /// Clients or peers.
-        of: &'static str,
+        audience: &'static str,
         /// Which file, and what is wrong with it.
         why: String,
     },

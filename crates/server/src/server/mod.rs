@@ -6,10 +6,10 @@
 
 mod address;
 mod directory;
+mod disable_auth;
 mod environment;
 mod error;
 mod ports;
-mod rights;
 pub(crate) mod routes;
 pub mod systemd;
 
@@ -20,9 +20,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use lograft_node::{HaltReason, Introduction, NodeConfig};
+use lograft_node::{HaltReason, HandshakeInfo, NodeConfig};
 use lograft_raft as raft;
-use lograft_storage::{Directory, HostOs, Log, LogReport, LogThread, Meta, Standing};
+use lograft_storage::{Directory, HostOs, Log, LogReport, LogThread, MemberState, Meta};
 use opentelemetry_otlp::{SpanExporter, WithExportConfig as _};
 use tokio::runtime::Runtime;
 use tokio::sync::{oneshot, watch};
@@ -34,7 +34,7 @@ use directory::{OpenDirectory, become_member, open};
 use ports::{Listeners, Ports, PortsTls, addresses};
 use routes::peer_router;
 
-use crate::peer::{Dialer, Gate, Listed, Neighbours, OwnIntroduction, RaftService, Supervisor};
+use crate::peer::{Dialer, Gate, Listed, LocalHandshakeInfo, Neighbours, RaftService, Supervisor};
 use crate::port::Audience;
 use crate::port::Routes;
 use environment::{Exposure, ServerEnvironment};
@@ -44,17 +44,17 @@ use lograft_actor::traces::Traces;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, TICK_MS};
 use lograft_api::FrontEnd;
 use lograft_config::{HttpUrl, ServerConfig, Timings};
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_service::audit::AuditLog;
 use lograft_service::{Service, ServiceConfig, Timing};
 
-pub(crate) use directory::{check_backup, check_standing, new_meta};
-pub use directory::{found_directory, in_memory_warning, open_directory};
+pub use directory::{bootstrap_directory, in_memory_warning, open_directory};
+pub(crate) use directory::{check_backup, check_member_state, new_meta};
 pub use error::StartError;
 
 /// How long a stop may take, beyond an election timeout, before the server warns that the disk holds it up. Handing
 /// over leadership takes an election timeout at most, and the actor then answers requests for two seconds at most.
-const STOP_PATIENCE: Duration = Duration::from_secs(3);
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The most threads that serve clients by default. With more, the one actor would be the bottleneck.
 const MAX_CLIENT_THREADS: usize = 4;
@@ -76,7 +76,7 @@ pub struct Server {
     reached_at: watch::Receiver<Option<String>>,
     /// The threads that serve clients, if clients have threads of their own.
     client_runtime: Option<Runtime>,
-    stop_patience: Duration,
+    stop_timeout: Duration,
     /// Where its peers reach it, according to the settings.
     peer_url: String,
     directory: Directory,
@@ -100,7 +100,7 @@ impl Server {
         }
         let audit = open_audit(&config)?;
         let directory = members_directory(&config, &tls).await?;
-        let OpenDirectory { directory, files, database, log, recovered } = open(&config, directory)?;
+        let OpenDirectory { directory, files, start_state, log, recovered } = open(&config, directory)?;
         let meta = directory.meta().expect("the directory has an identity");
         if let Some(peers) = &tls.peers {
             peers.set_cluster(meta.cluster_id);
@@ -113,11 +113,13 @@ impl Server {
         let listeners = Listeners::bind(&config, client_runtime.as_ref()).await?;
         let (client_addresses, peer_addresses) = (addresses(&listeners.clients), addresses(&listeners.peers));
 
-        let (node, own_address) = (node_config(&config, meta), OwnAddress::of(&config, meta));
-        let introduction = OwnIntroduction::new(introduction(&node, &own_address), address::reached_at(meta));
-        let reached_at = introduction.reached_at();
-        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
-        let (actor, handle, peer_handle, outlets) = Actor::new(node, disk, log_reports, Arc::clone(&metrics));
+        let (node, own_address) = (node_config(&config, meta), OwnAddress::from_config(&config, meta));
+        let handshake_info =
+            LocalHandshakeInfo::new(handshake_info(&node, &own_address), address::reached_at(meta));
+        let reached_at = handshake_info.reached_at();
+        let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
+        let (actor, handle, peer_handle, peer_queues) =
+            Actor::new(node, disk, log_reports, Arc::clone(&metrics));
 
         let (stop_ports, stopping) = watch::channel(false);
         let dialer = Dialer::new(tls.peers.clone(), Some(meta.cluster_id));
@@ -138,7 +140,7 @@ impl Server {
         let raft = RaftService::new(
             peer_handle.clone(),
             handle.clone(),
-            introduction.clone(),
+            handshake_info.clone(),
             files.clone(),
             stopping.clone(),
         );
@@ -148,19 +150,19 @@ impl Server {
 
         let silence = Duration::from_millis(config.timings.election_timeout_ms);
         let supervisor = Supervisor {
-            outlets,
+            peer_queues,
             actor: peer_handle,
             dialer: dialer.clone(),
             files,
             reader,
-            introduction,
+            handshake_info,
             silence,
             metrics,
             tasks: JoinSet::new(),
         };
         background.spawn(supervisor.run().boxed());
-        if config.disable_rights {
-            background.spawn(rights::disable(service).map(drop).boxed());
+        if config.disable_auth {
+            background.spawn(disable_auth::disable(service).map(drop).boxed());
         }
         let mut moving = JoinSet::new();
         moving.spawn(own_address.announce(handle.clone(), dialer));
@@ -179,7 +181,7 @@ impl Server {
             moving,
             reached_at,
             client_runtime,
-            stop_patience: STOP_PATIENCE + silence,
+            stop_timeout: STOP_TIMEOUT + silence,
             peer_url: config.peer_url.to_string(),
             directory,
         })
@@ -206,7 +208,7 @@ impl Server {
                     // An actor that has ended needs no signal.
                     let _ = stop_actor.send(());
                 }
-                match tokio::time::timeout(self.stop_patience, &mut self.actor).await {
+                match tokio::time::timeout(self.stop_timeout, &mut self.actor).await {
                     Ok(end) => end,
                     Err(_) => {
                         warn!(
@@ -227,9 +229,9 @@ impl Server {
         };
         let end = end.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         match &end {
-            ActorEnd::Removed(_) => self.end_standing(Standing::Removed),
-            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.end_standing(Standing::Outdated),
-            ActorEnd::Halted(HaltReason::Displaced(_)) => self.end_standing(Standing::Displaced),
+            ActorEnd::Removed(_) => self.record_final_state(MemberState::Removed),
+            ActorEnd::Halted(HaltReason::Outdated { .. }) => self.record_final_state(MemberState::Outdated),
+            ActorEnd::Halted(HaltReason::Displaced(_)) => self.record_final_state(MemberState::Displaced),
             ActorEnd::Halted(_) | ActorEnd::ShutDown => {}
         }
         if matches!(end, ActorEnd::ShutDown | ActorEnd::Removed(_)) {
@@ -243,13 +245,16 @@ impl Server {
     }
 
     /// Records in the directory why its node has stopped for good, so that every later start is refused at once.
-    fn end_standing(&mut self, standing: Standing) {
+    fn record_final_state(&mut self, member_state: MemberState) {
         let Some(meta) = self.directory.meta().cloned() else { return };
         // A displaced node may go on at another address.
-        let peer_url =
-            if standing == Standing::Displaced { Some(self.peer_url.clone()) } else { meta.peer_url.clone() };
-        if let Err(error) = self.directory.update(Meta { standing, peer_url, ..meta }) {
-            warn!(%error, ?standing, "the data directory does not say that it must not be used any more");
+        let peer_url = if member_state == MemberState::Displaced {
+            Some(self.peer_url.clone())
+        } else {
+            meta.peer_url.clone()
+        };
+        if let Err(error) = self.directory.update(Meta { member_state, peer_url, ..meta }) {
+            warn!(%error, ?member_state, "the data directory does not say that it must not be used any more");
         }
     }
 }
@@ -283,7 +288,7 @@ fn client_runtime(threads: Option<usize>) -> Option<Runtime> {
 async fn members_directory(config: &ServerConfig, tls: &PortsTls) -> Result<Directory, StartError> {
     let mut directory = open_directory(config)?;
     check_backup(&directory)?;
-    let is_new = |meta: &Meta| matches!(meta.standing, Standing::Joining | Standing::Restored);
+    let is_new = |meta: &Meta| matches!(meta.member_state, MemberState::Joining | MemberState::Restored);
     if directory.meta().is_some_and(is_new)
         && let Err(error) = become_member(config, &mut directory, tls).await
     {
@@ -316,8 +321,8 @@ fn open_metrics(config: &ServerConfig) -> Result<Arc<Metrics>, StartError> {
 
 /// Logs and returns the settings that are unsafe for as long as this process runs.
 fn startup_warnings(config: &ServerConfig) -> Vec<String> {
-    let disables_auth = config.disable_rights.then(|| {
-        "started with --disable-rights: every start with this flag disables authentication in the whole cluster; enable \
+    let disables_auth = config.disable_auth.then(|| {
+        "started with --disable-auth: every start with this flag disables authentication in the whole cluster; enable \
          authentication, then restart this node without the flag"
             .to_owned()
     });
@@ -351,7 +356,7 @@ fn with_registry(
         let member_at = meta.members.iter().any(|member| member.name == name).then_some(meta.added_index);
         Listed { name, member_at }
     });
-    let raft = raft.asking(dialer.clone(), listed.collect());
+    let raft = raft.with_registry(dialer.clone(), listed.collect());
     let raft = raft.with_election_timeout(Duration::from_millis(config.timings.election_timeout_ms));
     match directory::probation_left(meta) {
         Some(lasts) => raft.on_probation(Dialer::new(tls.peers.clone(), None), lasts),
@@ -368,22 +373,23 @@ fn member_ports(
     raft: RaftService,
     audit: Option<Arc<AuditLog>>,
 ) -> Ports {
-    let peers = peer_router(service.handle().clone(), Gate::new(raft.reporting(Arc::new(service.clone()))));
+    let peers =
+        peer_router(service.handle().clone(), Gate::new(raft.with_status_source(Arc::new(service.clone()))));
     let api = || Routes::Api(FrontEnd::new(service.clone(), Arc::new(neighbours.clone())));
     let mut ports = Ports::new(config, api(), api(), peers);
-    let clients = ports.clients.measured(service.handle().metrics()).audited(audit);
-    ports.clients = clients.replacing(meta.replaces).of_cluster(meta.cluster_id);
+    let clients = ports.clients.with_metrics(service.handle().metrics()).with_audit_log(audit);
+    ports.clients = clients.with_replaced_cluster(meta.replaces).with_cluster(meta.cluster_id);
     ports
 }
 
 /// Starts the thread of the log. Returns what it reports, too, beginning with how the log was opened.
 fn spawn_log(log: Log<HostOs>, metrics: Arc<Metrics>) -> (LogThread, watch::Receiver<LogReport>) {
-    let (reports, log_reports) = watch::channel(LogReport::of(&log));
+    let (reports, log_reports) = watch::channel(LogReport::from_log(&log));
     let log = LogThread::spawn(log, move |report| {
         let (append, flush) = report.took;
         if !flush.is_zero() {
-            metrics.took(Stage::Append, append);
-            metrics.took(Stage::Flush, flush);
+            metrics.observe_stage(Stage::Append, append);
+            metrics.observe_stage(Stage::Flush, flush);
         }
         reports.send_replace(report);
     });
@@ -401,9 +407,9 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
         name: meta.name.clone(),
         client_urls: config.advertise_client_urls.iter().map(HttpUrl::to_string).collect(),
         is_restored: meta.restored_from.is_some(),
-        started_us: today().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
+        started_us: system_time().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_micros() as u64),
         listed_peers: address::listed_peers(config, meta),
-        peers_are_proved: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
+        peers_are_authenticated: config.listen_peer_urls.iter().all(HttpUrl::is_tls),
         has_peer_tls: config.peer_tls.is_some(),
         feature_level: config.feature_level,
         limits,
@@ -422,8 +428,8 @@ fn node_config(config: &ServerConfig, meta: &Meta) -> NodeConfig {
 }
 
 /// What a node says about itself to others.
-fn introduction(node: &NodeConfig, own_address: &OwnAddress) -> Introduction {
-    Introduction {
+fn handshake_info(node: &NodeConfig, own_address: &OwnAddress) -> HandshakeInfo {
+    HandshakeInfo {
         name: node.name.clone(),
         client_urls: node.client_urls.clone(),
         peer_urls: own_address.peer_urls.clone(),

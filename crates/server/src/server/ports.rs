@@ -34,7 +34,7 @@ impl PortsTls {
     pub(super) fn open(config: &ServerConfig) -> Result<Self, StartError> {
         let open = |files: Option<PortTls>, audience: Audience| {
             let opened = files.map(|files| Tls::open(files, verifier(config, audience)).map(Arc::new));
-            opened.transpose().map_err(|why| StartError::Tls { of: audience.as_str(), why })
+            opened.transpose().map_err(|why| StartError::Tls { audience: audience.as_str(), why })
         };
         Ok(Self {
             clients: open(config.client_tls.clone(), Audience::Clients)?,
@@ -101,9 +101,9 @@ pub(super) struct Ports {
 
 impl Ports {
     pub(super) fn new(config: &ServerConfig, observers: Routes, clients: Routes, peers: Routes) -> Self {
-        let (limits, hosts) = (connection_limits(config), Hosts::of(config));
+        let (limits, hosts) = (connection_limits(config), Hosts::from_config(config));
         let port = |audience, routes, connections| {
-            Port::new(audience, routes, connections, GRACE).named(hosts.clone())
+            Port::new(audience, routes, connections, GRACE).with_hosts(hosts.clone())
         };
         Self {
             clients: port(Audience::Clients, clients, limits.clients),
@@ -137,7 +137,7 @@ impl Ports {
 fn connection_limits(config: &ServerConfig) -> ConnectionLimits {
     let descriptors = descriptor_limit();
     let limits =
-        ConnectionLimits::of(descriptors, config.max_connections, !config.listen_metrics_urls.is_empty());
+        ConnectionLimits::new(descriptors, config.max_connections, !config.listen_metrics_urls.is_empty());
     if let Some(asked) = config.max_connections.filter(|asked| limits.clients < *asked) {
         warn!(
             asked,

@@ -19,7 +19,7 @@ use tonic::server::NamedService;
 use tonic::{Code, Status};
 
 use crate::peer::MAX_UNAUTHENTICATED_BYTES;
-use crate::peer::join::NewcomerService;
+use crate::peer::join::JoiningNodeService;
 use crate::port::Routes;
 
 /// The error of a node that asks others whether their cluster exists. `missing`: those that have not responded yet, each with
@@ -42,7 +42,7 @@ pub(super) fn bootstrapping(missing: &[String]) -> Error {
 }
 
 /// The client port of a bootstrapping node: the process is alive, and every other request learns what it waits for.
-pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
+pub(crate) fn bootstrap_client_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
     Routes::Router(Router::new().fallback(async move |request: Request| match request.uri().path() {
         "/livez" if !is_grpc(&request) => "ok\n".into_response(),
         _ => error_response(&request, &bootstrapping(&awaited.borrow())),
@@ -50,7 +50,7 @@ pub(crate) fn newcomer_router(awaited: watch::Receiver<Vec<String>>) -> Routes {
 }
 
 /// The peer port of a bootstrapping node. It reads no stream, and only small requests.
-pub(crate) fn bootstrap_peer_router(service: NewcomerService) -> Routes {
+pub(crate) fn bootstrap_peer_router(service: JoiningNodeService) -> Routes {
     let raft = RaftServer::new(service).max_decoding_message_size(MAX_UNAUTHENTICATED_BYTES);
     for_peers(tonic::service::Routes::new(raft))
 }

@@ -8,15 +8,15 @@ use tracing::warn;
 
 /// The process is ready. `status`: what it does now, for `systemctl status`.
 pub fn ready(status: &str) {
-    tell(&[NotifyState::Status(status), NotifyState::Ready]);
+    notify(&[NotifyState::Status(status), NotifyState::Ready]);
 }
 
 /// The process stops.
 pub fn stopping() {
-    tell(&[NotifyState::Stopping]);
+    notify(&[NotifyState::Stopping]);
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         warn!(%error, "systemd cannot be told how the process is");
     }

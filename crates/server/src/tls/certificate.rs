@@ -30,9 +30,9 @@ pub(crate) struct Certificate {
     /// Its DNS names and its URIs.
     names: Vec<String>,
     /// It may be used by a server, as a node's must.
-    pub(super) is_of_server: bool,
+    pub(super) has_server_auth: bool,
     /// It may be used by a client, as a peer's must.
-    pub(super) is_of_client: bool,
+    pub(super) has_client_auth: bool,
     pub(super) is_ca: bool,
     pub(super) not_before: SystemTime,
     expires: SystemTime,
@@ -63,8 +63,8 @@ impl Certificate {
             issuer: read.issuer().to_string(),
             serial: read.raw_serial_as_string(),
             names: names.collect(),
-            is_of_server: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
-            is_of_client: usage.is_none_or(|usage| usage.value.client_auth),
+            has_server_auth: usage.as_ref().is_none_or(|usage| usage.value.server_auth || usage.value.any),
+            has_client_auth: usage.is_none_or(|usage| usage.value.client_auth),
             is_ca: read.is_ca(),
             not_before: time(read.validity().not_before),
             expires: time(read.validity().not_after),
@@ -91,15 +91,16 @@ impl Certificate {
 
     /// Whether it is of this member: one of its URIs is `lograft://CLUSTER/NAME`, or, if it has no such URI, one of its DNS
     /// names is the member's name. `cluster`: `None` while the cluster is not known.
-    pub(crate) fn is_of(&self, member: &str, cluster: Option<ClusterId>) -> bool {
-        self.is_of_server && self.names(member, cluster)
+    pub(crate) fn identifies(&self, member: &str, cluster: Option<ClusterId>) -> bool {
+        self.has_server_auth && self.names(member, cluster)
     }
 
-    /// Whether it has the name that [`Self::is_of`] asks for, whatever it may be used for.
+    /// Whether it has the name that [`Self::identifies`] asks for, whatever it may be used for.
     pub(super) fn names(&self, member: &str, cluster: Option<ClusterId>) -> bool {
         if self.bound_to().next().is_some() {
-            let is_here = |of: &str| cluster.is_none_or(|cluster| of == cluster.to_string());
-            self.bound_to().any(|(of, name)| name == member && is_here(of))
+            let is_here =
+                |bound_cluster: &str| cluster.is_none_or(|cluster| bound_cluster == cluster.to_string());
+            self.bound_to().any(|(bound_cluster, name)| name == member && is_here(bound_cluster))
         } else {
             self.names.iter().any(|name| name == member)
         }
@@ -116,8 +117,8 @@ impl Certificate {
     }
 
     /// Whether its authority has made it for a member of this cluster, whichever.
-    pub(crate) fn is_of_cluster(&self, cluster: ClusterId) -> bool {
-        self.is_of_server && self.bound_to().any(|(of, _)| of == cluster.to_string())
+    pub(crate) fn is_bound_to(&self, cluster: ClusterId) -> bool {
+        self.has_server_auth && self.bound_to().any(|(bound_cluster, _)| bound_cluster == cluster.to_string())
     }
 
     /// The clusters and names in its URIs.
@@ -127,8 +128,8 @@ impl Certificate {
     }
 
     /// Whether it can be of a node at all: a client's certificate is not good for servers.
-    pub(crate) fn is_of_node(&self) -> bool {
-        self.is_of_server && !self.names.is_empty()
+    pub(crate) fn is_node_certificate(&self) -> bool {
+        self.has_server_auth && !self.names.is_empty()
     }
 
     /// The last moment at which it is valid.

@@ -13,12 +13,12 @@ use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertS
 /// For connections to nodes with a certificate of these authorities. Whoever uses it must check whose certificate the
 /// node has shown.
 pub(super) fn client(
-    authorities: Arc<RootCertStore>,
+    ca_roots: Arc<RootCertStore>,
     cert: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ClientConfig, Error> {
     let provider = tls::provider();
-    let verifier = Arc::new(OfAuthority { authorities, provider: Arc::clone(&provider) });
+    let verifier = Arc::new(CaVerifier { ca_roots, provider: Arc::clone(&provider) });
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config =
         config.expect("the provider has them").dangerous().with_custom_certificate_verifier(verifier);
@@ -31,12 +31,12 @@ pub(super) fn client(
 /// Checks that a certificate is a server's, valid now, and of one of the authorities. The library's own verifier would
 /// also look for the address in it, while a member is known by its name.
 #[derive(Debug)]
-struct OfAuthority {
-    authorities: Arc<RootCertStore>,
+struct CaVerifier {
+    ca_roots: Arc<RootCertStore>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for OfAuthority {
+impl ServerCertVerifier for CaVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -49,7 +49,7 @@ impl ServerCertVerifier for OfAuthority {
         let certificate = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &certificate,
-            &self.authorities,
+            &self.ca_roots,
             intermediates,
             now,
             algorithms,

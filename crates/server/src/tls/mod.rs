@@ -4,11 +4,11 @@
 //! the new files, and open ones go on. The node first checks the new files as its peers and clients would ([`verify`]). If
 //! they fail, it keeps the old ones, warns, and tries again every second: the files may be half-written, or not valid yet.
 //!
-//! Between nodes, both sides show a certificate that names a member ([`Certificate::is_of`]). So neither a client's
+//! Between nodes, both sides show a certificate that names a member ([`Certificate::identifies`]). So neither a client's
 //! certificate nor another member's opens a peer port. The address at which a member is reached need not be in it.
 //!
 //! No session is resumed: each connection needs a certificate that is valid at that moment. It ends with that certificate
-//! ([`Tls::distrusts`]).
+//! ([`Tls::wait_until_invalid`]).
 
 mod certificate;
 mod member;
@@ -27,7 +27,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use lograft_net::tls::{self, EXPIRED};
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_types::ClusterId;
 use tokio::io::ReadBuf;
 use tokio::sync::watch;
@@ -48,10 +48,10 @@ use lograft_config::PortTls;
 use lograft_net::Stream;
 
 /// How often the files are looked at.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long to rely on the clock that says when a certificate expires.
-const LOOK_AT_CLOCK: Duration = Duration::from_secs(60);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A certificate that expires within this time is reported.
 const WARNING: Duration = Duration::from_secs(30 * DAY.as_secs());
@@ -98,7 +98,7 @@ struct Credentials {
     /// For connections to other nodes; `None`: no authority is trusted.
     client: Option<Arc<ClientConfig>>,
     /// Whose certificates are taken; `None`: nobody needs one.
-    authorities: Option<Arc<RootCertStore>>,
+    ca_roots: Option<Arc<RootCertStore>>,
     /// The certificates in the CA file. First the one that issued `chain`, or else the one that expires last. Of those with
     /// the same name and key, only the one that expires last.
     cas: Vec<Certificate>,
@@ -120,19 +120,19 @@ pub(crate) struct PeerCertificate {
     chain: Vec<CertificateDer<'static>>,
     /// When each of them ceases to be valid. Some may not be needed: the root, or one between other authorities.
     ends: BTreeSet<SystemTime>,
-    authorities: Option<Arc<RootCertStore>>,
+    ca_roots: Option<Arc<RootCertStore>>,
 }
 
 impl PeerCertificate {
     fn read(
         chain: &[CertificateDer<'static>],
-        authorities: Option<Arc<RootCertStore>>,
+        ca_roots: Option<Arc<RootCertStore>>,
     ) -> Result<Option<Self>, String> {
         let read = chain.iter().map(|der| Certificate::read(der)).collect::<Result<Vec<_>, _>>()?;
         // They count seconds, and the last one is a part of it.
         let ends = read.iter().map(|certificate| certificate.expires() + Duration::from_secs(1)).collect();
         let certificate = read.into_iter().next().map(Arc::new);
-        Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, authorities }))
+        Ok(certificate.map(|certificate| Self { certificate, chain: chain.to_vec(), ends, ca_roots }))
     }
 }
 
@@ -176,34 +176,37 @@ impl Tls {
             return Ok(AcceptedStream::Plain(stream));
         }
         let loaded = self.loaded();
-        let stream =
-            TlsAcceptor::from(Arc::clone(&loaded.server)).accept(stream).await.map_err(tls::explained)?;
+        let stream = TlsAcceptor::from(Arc::clone(&loaded.server))
+            .accept(stream)
+            .await
+            .map_err(tls::explain_io_error)?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let shown = PeerCertificate::read(chain, loaded.authorities.clone()).map_err(io::Error::other)?;
+        let shown = PeerCertificate::read(chain, loaded.ca_roots.clone()).map_err(io::Error::other)?;
         Ok(AcceptedStream::Tls(Box::new(stream), shown))
     }
 
     /// Waits until a certificate is no longer valid: it has expired, or its authority was withdrawn.
-    pub(crate) async fn distrusts(self: Arc<Self>, shown: PeerCertificate) {
-        let PeerCertificate { chain, mut ends, mut authorities, .. } = shown;
+    pub(crate) async fn wait_until_invalid(self: Arc<Self>, shown: PeerCertificate) {
+        let PeerCertificate { chain, mut ends, mut ca_roots, .. } = shown;
         let mut replaced = self.replaced.subscribe();
         let are_same = |one: &Option<Arc<RootCertStore>>, other: &Option<Arc<RootCertStore>>| {
             one.as_ref().map(|one| &one.roots) == other.as_ref().map(|other| &other.roots)
         };
         loop {
-            let has_one_ended = ends.first().is_some_and(|end| *end < today());
-            if has_one_ended || !are_same(&self.loaded().authorities, &authorities) {
+            let has_one_ended = ends.first().is_some_and(|end| *end < system_time());
+            if has_one_ended || !are_same(&self.loaded().ca_roots, &ca_roots) {
                 // Thousands of connections at once would hold up everything else.
                 sleep(VERIFIED_WITHIN.mul_f64(rand::random_range(0.0..1.0))).await;
-                authorities = self.loaded().authorities.clone();
-                ends = ends.split_off(&today());
-                if authorities.as_ref().is_none_or(|roots| verify::verify_client(roots, &chain).is_err()) {
+                ca_roots = self.loaded().ca_roots.clone();
+                ends = ends.split_off(&system_time());
+                if ca_roots.as_ref().is_none_or(|roots| verify::verify_client(roots, &chain).is_err()) {
                     return;
                 }
             }
-            let left = ends.first().and_then(|end| end.duration_since(today()).ok()).unwrap_or_default();
+            let left =
+                ends.first().and_then(|end| end.duration_since(system_time()).ok()).unwrap_or_default();
             // Somebody may set the clock. And at the very moment of an end, that is not over yet.
-            let left = left.clamp(Duration::from_millis(1), LOOK_AT_CLOCK);
+            let left = left.clamp(Duration::from_millis(1), CLOCK_CHECK_INTERVAL);
             tokio::select! {
                 () = sleep(left) => {}
                 _ = replaced.changed() => {}
@@ -231,10 +234,11 @@ impl Tls {
         let config = self.loaded().client.clone().expect("the files of a peer port name an authority");
         // The verifier does not look at the name: an address is not sent, either.
         let name = stream.peer_addr()?.ip().into();
-        let stream = TlsConnector::from(config).connect(name, stream).await.map_err(tls::refusal)?;
+        let stream =
+            TlsConnector::from(config).connect(name, stream).await.map_err(tls::client_handshake_error)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let shown = Certificate::read(shown.expect("it was verified")).map_err(io::Error::other)?;
-        if !shown.is_of(member, cluster) {
+        if !shown.identifies(member, cluster) {
             return Err(io::Error::other(format!(
                 "the certificate there is of {shown}, and not of {member}{}",
                 shown.advice(member, cluster)
@@ -254,8 +258,8 @@ impl Tls {
     }
 
     /// Whether the port's certificate is valid for this member of this cluster.
-    pub(crate) fn is_of(&self, member: &str, cluster: ClusterId) -> bool {
-        self.loaded().own().is_of(member, Some(cluster))
+    pub(crate) fn identifies(&self, member: &str, cluster: ClusterId) -> bool {
+        self.loaded().own().identifies(member, Some(cluster))
     }
 
     /// What an operator should know about the files.
@@ -356,10 +360,10 @@ impl Credentials {
         let (file, main) = (file.display(), self.cas.first());
         // It may be left over from a rotation, or still sign for clients or peers.
         let other = self.cas.iter().skip(1).min_by_key(|ca| ca.expires());
-        let other = other.filter(|ca| ca.expires() <= today() + WARNING).map(|ca| {
-            let verb = if ca.expires() < today() { "expired" } else { "expires" };
+        let other = other.filter(|ca| ca.expires() <= system_time() + WARNING).map(|ca| {
+            let tense = if ca.expires() < system_time() { "expired" } else { "expires" };
             format!(
-                "{file}: the CA {ca} {verb} on {}: renew it, or remove it if it is no longer used",
+                "{file}: the CA {ca} {tense} on {}: renew it, or remove it if it is no longer used",
                 date(ca.expires())
             )
         });
@@ -369,7 +373,7 @@ impl Credentials {
 
 /// The warning for a certificate that has expired or will soon. `which`: the words before "certificate".
 fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
-    match expires.duration_since(today()) {
+    match expires.duration_since(system_time()) {
         Ok(left) if left > WARNING => None,
         Ok(left) => {
             let days = left.as_secs() / DAY.as_secs();
@@ -381,15 +385,15 @@ fn expiry_warning(which: &str, expires: SystemTime) -> Option<String> {
 
 /// Reads files again when they have changed, and warns every day before a certificate expires. Never returns.
 pub(crate) async fn keep_fresh(ports: Vec<Arc<Tls>>) {
-    let (mut warned, mut told) = (Instant::now(), reload::listen());
+    let (mut warned, mut reloads) = (Instant::now(), reload::subscribe());
     loop {
         if warned.elapsed() >= DAY {
             ports.iter().for_each(|port| port.log_warnings());
             warned = Instant::now();
         }
         let asked = tokio::select! {
-            _ = told.changed() => true,
-            () = sleep(LOOK_AGAIN) => false,
+            _ = reloads.changed() => true,
+            () = sleep(POLL_INTERVAL) => false,
         };
         let ports = ports.clone();
         blocking(move || ports.iter().for_each(|port| port.refresh(asked))).await;
@@ -407,30 +411,28 @@ fn versions(files: &PortTls) -> Vec<Version> {
 
 fn load(files: &PortTls) -> Result<Credentials, String> {
     let (cert, key) = (tls::certificates(&files.cert)?, tls::private_key(&files.key)?);
-    let misfit = |error| tls::misfit(&files.cert, &files.key, &error);
+    let mismatch = |error| tls::key_pair_error(&files.cert, &files.key, &error);
     let parsed = parse(&files.cert, &cert)?;
-    let (authorities, cas) =
-        files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
+    let (ca_roots, cas) = files.trusted_ca.as_deref().map(|file| load_cas(file, &cert)).transpose()?.unzip();
 
     let server = ServerConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions();
     let server = server.expect("the provider has them");
-    let server = match &authorities {
-        Some(authorities) => {
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(authorities), tls::provider());
+    let server = match &ca_roots {
+        Some(ca_roots) => {
+            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(ca_roots), tls::provider());
             server.with_client_cert_verifier(verifier.build().expect("there are authorities"))
         }
         None => server.with_no_client_auth(),
     };
-    let mut server = server.with_single_cert(cert.clone(), key.clone_key()).map_err(misfit)?;
+    let mut server = server.with_single_cert(cert.clone(), key.clone_key()).map_err(mismatch)?;
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     server.session_storage = Arc::new(NoServerSessionStorage {});
     server.send_tls13_tickets = 0;
-    let client = authorities.clone().map(|authorities| member::client(authorities, cert.clone(), key));
+    let client = ca_roots.clone().map(|ca_roots| member::client(ca_roots, cert.clone(), key));
     Ok(Credentials {
-        authorities,
+        ca_roots,
         server: Arc::new(server),
-        client: client.transpose().map_err(misfit)?.map(Arc::new),
+        client: client.transpose().map_err(mismatch)?.map(Arc::new),
         cas: cas.unwrap_or_default(),
         chain: cert,
         parsed,

@@ -4,14 +4,14 @@ use std::sync::LazyLock;
 
 use tokio::sync::watch;
 
-static TOLD: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
+static RELOAD: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
 /// Tells everybody who has such a file.
-pub fn tell() {
-    TOLD.send_replace(());
+pub fn trigger() {
+    RELOAD.send_replace(());
 }
 
 /// Hears of the next times.
-pub fn listen() -> watch::Receiver<()> {
-    TOLD.subscribe()
+pub fn subscribe() -> watch::Receiver<()> {
+    RELOAD.subscribe()
 }

@@ -13,42 +13,42 @@ mod renewal;
 
 use super::*;
 use crate::scripted_node;
-use lograft::cli::authority::{Authority, Folders, Pair, alternative_names, params, provide};
+use lograft::cli::ca::{CertificateAuthority, Folders, Pair, alternative_names, params, provide};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const HERE: &str = "127.0.0.1";
 
 /// An authority with a directory for its files.
 struct Ca {
-    authority: Authority,
+    issuer: CertificateAuthority,
     dir: TempDir,
 }
 
 impl Ca {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        Self { authority: Authority::create(dir.path(), YEAR).unwrap(), dir }
+        Self { issuer: CertificateAuthority::create(dir.path(), YEAR).unwrap(), dir }
     }
 
     /// With the certificate of a node that clients reach at this host.
     fn with_node(host: &str) -> Self {
         let ca = Self::new();
-        ca.authority.issue_node("node", &[host.to_owned()], YEAR).unwrap();
+        ca.issuer.issue_node("node", &[host.to_owned()], YEAR).unwrap();
         ca
     }
 
     fn cert(&self) -> PathBuf {
-        Authority::files(self.dir.path()).cert
+        CertificateAuthority::files(self.dir.path()).cert
     }
 
-    fn of_port(&self, name: &str, trusted: Option<&Self>) -> PortTls {
+    fn port_files(&self, name: &str, trusted: Option<&Self>) -> PortTls {
         let Pair { cert, key } = Pair::at(self.dir.path(), name);
         PortTls { cert, key, trusted_ca: trusted.map(Self::cert) }
     }
 
     /// The files of a client that trusts this authority.
-    fn of_client(&self, own: Option<(&Self, &str)>) -> TlsFiles {
-        let own = own.map(|(authority, name)| Pair::at(authority.dir.path(), name));
+    fn client_files(&self, own: Option<(&Self, &str)>) -> TlsFiles {
+        let own = own.map(|(issuer, name)| Pair::at(issuer.dir.path(), name));
         let (cert, key) = own.map(|Pair { cert, key }| (cert, key)).unzip();
         TlsFiles { cacert: Some(self.cert()), cert, key }
     }
@@ -70,56 +70,65 @@ async fn get(endpoint: String, tls: TlsFiles) -> Result<(), Error> {
 }
 
 #[track_caller]
-fn assert_says(result: Result<(), Error>, words: &str) {
+fn assert_error_contains(result: Result<(), Error>, expected_text: &str) {
     let error = result.expect_err("it must fail").to_string();
-    assert!(error.contains(words), "{error:?} does not say {words:?}");
+    assert!(error.contains(expected_text), "{error:?} does not say {expected_text:?}");
 }
 
 #[tokio::test]
-async fn a_client_trusts_the_authority_that_it_was_given_and_no_other() {
+async fn a_client_trusts_only_the_ca_that_it_was_given() {
     let ours = Ca::with_node(HERE);
-    let (port, _) = open(ours.of_port("node", None)).await;
+    let (port, _) = open(ours.port_files("node", None)).await;
     let endpoint = || format!("https://{}", port.address);
-    get(endpoint(), ours.of_client(None)).await.unwrap();
-    assert_says(get(endpoint(), Ca::new().of_client(None)).await, "an authority that is not trusted");
-    assert_says(get(endpoint(), TlsFiles::default()).await, "--cacert");
+    get(endpoint(), ours.client_files(None)).await.unwrap();
+    assert_error_contains(
+        get(endpoint(), Ca::new().client_files(None)).await,
+        "an authority that is not trusted",
+    );
+    assert_error_contains(get(endpoint(), TlsFiles::default()).await, "--cacert");
     let other = Ca::new();
     let mut elsewhere = params("node", YEAR);
     elsewhere.subject_alt_names = vec![SanType::DnsName("other.example".try_into().unwrap())];
-    other.authority.issue("node", elsewhere).unwrap();
-    let (port, _) = open(other.of_port("node", None)).await;
-    let elsewhere = get(format!("https://{}", port.address), other.of_client(None)).await;
-    assert_says(elsewhere, "not valid for name");
+    other.issuer.issue("node", elsewhere).unwrap();
+    let (port, _) = open(other.port_files("node", None)).await;
+    let elsewhere = get(format!("https://{}", port.address), other.client_files(None)).await;
+    assert_error_contains(elsewhere, "not valid for name");
 }
 
 #[tokio::test]
-async fn a_port_that_asks_for_certificates_takes_only_valid_ones_of_its_authority() {
-    let (ours, clients, strangers) = (Ca::with_node(HERE), Ca::new(), Ca::new());
-    clients.authority.issue_client("ann", YEAR).unwrap();
-    strangers.authority.issue_client("eve", YEAR).unwrap();
+async fn a_port_that_requires_certificates_accepts_only_valid_ones_from_its_ca() {
+    let (ours, clients, untrusted) = (Ca::with_node(HERE), Ca::new(), Ca::new());
+    clients.issuer.issue_client("ann", YEAR).unwrap();
+    untrusted.issuer.issue_client("eve", YEAR).unwrap();
     let mut expired = params("old", YEAR);
-    expired.not_after = (today() - Duration::from_secs(60)).into();
+    expired.not_after = (system_time() - Duration::from_secs(60)).into();
     expired.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    clients.authority.issue("old", expired).unwrap();
+    clients.issuer.issue("old", expired).unwrap();
     let mut server = params("server", YEAR);
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    clients.authority.issue("server", server).unwrap();
-    let (port, _) = open(ours.of_port("node", Some(&clients))).await;
+    clients.issuer.issue("server", server).unwrap();
+    let (port, _) = open(ours.port_files("node", Some(&clients))).await;
     let endpoint = || format!("https://{}", port.address);
-    get(endpoint(), ours.of_client(Some((&clients, "ann")))).await.unwrap();
+    get(endpoint(), ours.client_files(Some((&clients, "ann")))).await.unwrap();
     let alone = params("alone", YEAR);
     let key = rcgen::KeyPair::generate().unwrap();
-    let Pair { cert: own, key: of_own } = Pair::at(clients.dir.path(), "alone");
+    let Pair { cert: own, key: own_key } = Pair::at(clients.dir.path(), "alone");
     std::fs::write(own, alone.self_signed(&key).unwrap().pem()).unwrap();
-    std::fs::write(of_own, key.serialize_pem()).unwrap();
-    let refused = [None, Some((&strangers, "eve")), Some((&clients, "alone"))];
+    std::fs::write(own_key, key.serialize_pem()).unwrap();
+    let refused = [None, Some((&untrusted, "eve")), Some((&clients, "alone"))];
     for refused in refused {
-        assert_says(get(endpoint(), ours.of_client(refused)).await, "another certificate (--cert, --key)");
+        assert_error_contains(
+            get(endpoint(), ours.client_files(refused)).await,
+            "another certificate (--cert, --key)",
+        );
     }
-    assert_says(get(endpoint(), ours.of_client(Some((&clients, "server")))).await, "extended key usage");
+    assert_error_contains(
+        get(endpoint(), ours.client_files(Some((&clients, "server")))).await,
+        "extended key usage",
+    );
     // The client looks at its own file, if it knows the authority.
-    let old = TlsFiles { cacert: Some(both(&ours, &clients)), ..ours.of_client(Some((&clients, "old"))) };
-    assert_says(get(endpoint(), old).await, "old.crt (--cert) has expired");
+    let old = TlsFiles { cacert: Some(both(&ours, &clients)), ..ours.client_files(Some((&clients, "old"))) };
+    assert_error_contains(get(endpoint(), old).await, "old.crt (--cert) has expired");
     assert_eq!(port.script.seen().len(), 1);
 }
 
@@ -132,50 +141,56 @@ fn both(one: &Ca, other: &Ca) -> PathBuf {
 }
 
 #[tokio::test]
-async fn whoever_mixes_up_http_and_https_is_told() {
+async fn mixing_up_http_and_https_gives_a_clear_error() {
     let ours = Ca::with_node(HERE);
-    let (port, _) = open(ours.of_port("node", None)).await;
+    let (port, _) = open(ours.port_files("node", None)).await;
     let plain = scripted_node::Port::open(Limits::default()).await;
-    assert_says(
+    assert_error_contains(
         get(port.address.to_string(), TlsFiles::default()).await,
         "this port speaks TLS: use https://",
     );
-    let to_plain = get(format!("https://{}", plain.address), ours.of_client(None)).await;
-    assert_says(to_plain, "the port does not speak TLS: use http://");
-    assert_says(get(plain.address.to_string(), ours.of_client(None)).await, "no endpoint with https://");
+    let to_plain = get(format!("https://{}", plain.address), ours.client_files(None)).await;
+    assert_error_contains(to_plain, "the port does not speak TLS: use http://");
+    assert_error_contains(
+        get(plain.address.to_string(), ours.client_files(None)).await,
+        "no endpoint with https://",
+    );
 }
 
 #[tokio::test]
 async fn new_files_are_used_for_new_connections_and_bad_ones_never() {
     let (old, new) = (Ca::with_node(HERE), Ca::with_node(HERE));
-    let (port, tls) = open(old.of_port("node", None)).await;
+    let (port, tls) = open(old.port_files("node", None)).await;
     let endpoint = || format!("https://{}", port.address);
-    let options = Options { endpoints: vec![endpoint()], tls: old.of_client(None), ..Options::default() };
+    let options = Options { endpoints: vec![endpoint()], tls: old.client_files(None), ..Options::default() };
     let connected = Client::new(&options).unwrap();
     let read = async || connected.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await;
     read().await.unwrap();
     let files = Pair::at(old.dir.path(), "node");
     std::fs::write(&files.key, "no key").unwrap();
     tls.refresh(false);
-    get(endpoint(), old.of_client(None)).await.unwrap();
+    get(endpoint(), old.client_files(None)).await.unwrap();
     let better = Pair::at(new.dir.path(), "node");
     std::fs::copy(better.cert, files.cert).unwrap();
     std::fs::copy(better.key, files.key).unwrap();
     tls.refresh(false);
-    get(endpoint(), new.of_client(None)).await.unwrap();
-    assert_says(get(endpoint(), old.of_client(None)).await, "an authority that is not trusted");
+    get(endpoint(), new.client_files(None)).await.unwrap();
+    assert_error_contains(get(endpoint(), old.client_files(None)).await, "an authority that is not trusted");
     read().await.expect("the connection from before goes on");
 }
 
 #[test]
 fn files_that_cannot_be_used_are_named() {
     let (ours, other) = (Ca::with_node("h"), Ca::with_node("h"));
-    let fails = |files: PortTls, words: &[&str]| {
+    let fails = |files: PortTls, expected_text: &[&str]| {
         let error = load_port(files).unwrap_err();
-        assert!(words.iter().all(|word| error.contains(word)), "{error:?} does not say {words:?}");
+        assert!(
+            expected_text.iter().all(|word| error.contains(word)),
+            "{error:?} does not say {expected_text:?}"
+        );
     };
-    let good = || ours.of_port("node", None);
-    let another = other.of_port("node", None);
+    let good = || ours.port_files("node", None);
+    let another = other.port_files("node", None);
     fails(PortTls { key: another.key, ..good() }, &["node.key is not the key of", "node.crt"]);
     fails(PortTls { cert: ours.dir.path().join("nowhere"), ..good() }, &["nowhere"]);
     fails(PortTls { trusted_ca: Some(good().key), ..good() }, &["node.key", "no certificate"]);
@@ -197,7 +212,7 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
             Ok(AcceptedStream::Tls(mut stream, shown)) => {
                 // The other side may have gone.
                 let _ = stream.write_all(b"!").await;
-                shown.map(|shown| shown.certificate.is_of("n1", Some(ClusterId::new(7))))
+                shown.map(|shown| shown.certificate.identifies("n1", Some(ClusterId::new(7))))
             }
             Ok(AcceptedStream::Plain(_)) => panic!("it speaks TLS"),
             Err(_) => None,
@@ -214,24 +229,28 @@ async fn meet(from: PortTls, to: PortTls, wanted: &str) -> (Result<(), String>, 
 
 #[tokio::test]
 async fn nodes_know_each_other_by_name() {
-    let (ca, strangers) = (Ca::new(), Ca::new());
+    let (ca, untrusted) = (Ca::new(), Ca::new());
     for name in ["n1", "n2", "n3"] {
         // No node is reached here.
-        ca.authority.issue_node(name, &["elsewhere.example".to_owned()], YEAR).unwrap();
+        ca.issuer.issue_node(name, &["elsewhere.example".to_owned()], YEAR).unwrap();
     }
-    strangers.authority.issue_node("n1", &[], YEAR).unwrap();
-    ca.authority.issue_client("ann", YEAR).unwrap();
-    let of = |name: &str| ca.of_port(name, Some(&ca));
-    assert_eq!(meet(of("n1"), of("n2"), "n2").await, (Ok(()), Some(true)));
-    assert_eq!(meet(of("n3"), of("n2"), "n2").await, (Ok(()), Some(false)), "another member's certificate");
-    let (elsewhere, _) = meet(of("n1"), of("n3"), "n2").await;
+    untrusted.issuer.issue_node("n1", &[], YEAR).unwrap();
+    ca.issuer.issue_client("ann", YEAR).unwrap();
+    let files_for = |name: &str| ca.port_files(name, Some(&ca));
+    assert_eq!(meet(files_for("n1"), files_for("n2"), "n2").await, (Ok(()), Some(true)));
+    assert_eq!(
+        meet(files_for("n3"), files_for("n2"), "n2").await,
+        (Ok(()), Some(false)),
+        "another member's certificate"
+    );
+    let (elsewhere, _) = meet(files_for("n1"), files_for("n3"), "n2").await;
     assert_eq!(
         elsewhere.unwrap_err(),
         "the certificate there is of n3, localhost, elsewhere.example, and not of n2"
     );
-    let (client_there, _) = meet(of("n1"), of("ann"), "ann").await;
+    let (client_there, _) = meet(files_for("n1"), files_for("ann"), "ann").await;
     assert!(client_there.is_err(), "a client's certificate is not good for a node");
-    let (unknown, seen) = meet(strangers.of_port("n1", Some(&ca)), of("n2"), "n2").await;
+    let (unknown, seen) = meet(untrusted.port_files("n1", Some(&ca)), files_for("n2"), "n2").await;
     assert!(unknown.is_err() && seen.is_none(), "{unknown:?}, {seen:?}");
 }
 
@@ -244,8 +263,8 @@ fn certificate(params: &CertificateParams) -> Certificate {
 fn a_renewed_certificate_keeps_the_names_of_the_old_one() {
     let ca = Ca::with_node("db.example");
     let hosts = ["10.0.0.7", "fd00::7"].map(str::to_owned);
-    ca.authority.issue_node("node", &hosts, YEAR).unwrap();
-    ca.authority.issue_node("node", &[], YEAR).unwrap();
+    ca.issuer.issue_node("node", &hosts, YEAR).unwrap();
+    ca.issuer.issue_node("node", &[], YEAR).unwrap();
     let names = alternative_names(&Pair::at(ca.dir.path(), "node").cert).unwrap();
     let dns = ["node", "localhost", "db.example"].map(|name| SanType::DnsName(name.try_into().unwrap()));
     let ip = ["127.0.0.1", "::1", "10.0.0.7", "fd00::7"].map(|ip| SanType::IpAddress(ip.parse().unwrap()));
@@ -266,7 +285,7 @@ fn a_certificate_in_a_folder_is_renewed_there_and_keeps_its_names() {
     assert_eq!(ann, Pair::at(&dir.path().join("ann"), "ann"));
     folders.issue_client("n1", YEAR).expect_err("the folder is the node's");
     folders.issue_node("ann", &[], YEAR).expect_err("the folder is the client's");
-    std::fs::remove_file(Authority::files(&dir.path().join("clients")).key).unwrap();
+    std::fs::remove_file(CertificateAuthority::files(&dir.path().join("clients")).key).unwrap();
     let error = Folders::find(dir.path()).unwrap().issue_client("bob", YEAR).unwrap_err();
     assert!(error.contains("clients/ca.key is missing"), "{error}");
 }
@@ -274,8 +293,8 @@ fn a_certificate_in_a_folder_is_renewed_there_and_keeps_its_names() {
 #[test]
 fn a_key_is_never_replaced_by_one_of_another_kind() {
     let ca = Ca::with_node(HERE);
-    let (dir, authority) = (ca.dir.path(), &ca.authority);
-    authority.issue_client("ann", YEAR).unwrap();
+    let (dir, issuer) = (ca.dir.path(), &ca.issuer);
+    issuer.issue_client("ann", YEAR).unwrap();
     std::fs::copy(ca.cert(), dir.join("clients.crt")).unwrap();
     std::fs::write(dir.join("lone.key"), "a key").unwrap();
     let contents = || {
@@ -283,29 +302,29 @@ fn a_key_is_never_replaced_by_one_of_another_kind() {
         paths.map(|path| (std::fs::read(&path).unwrap(), path)).collect::<BTreeSet<_>>()
     };
     let before = contents();
-    for (error, words) in [
-        (authority.issue_client("node", YEAR).unwrap_err(), "belongs to a node"),
-        (authority.issue_node("ann", &[], YEAR).unwrap_err(), "belongs to a client"),
-        (authority.issue_client("clients", YEAR).unwrap_err(), "belongs to a CA"),
-        (authority.issue_node("ca", &[], YEAR).unwrap_err(), "belongs to a CA"),
-        (authority.issue_client("lone", YEAR).unwrap_err(), "without a certificate"),
+    for (error, expected_text) in [
+        (issuer.issue_client("node", YEAR).unwrap_err(), "belongs to a node"),
+        (issuer.issue_node("ann", &[], YEAR).unwrap_err(), "belongs to a client"),
+        (issuer.issue_client("clients", YEAR).unwrap_err(), "belongs to a CA"),
+        (issuer.issue_node("ca", &[], YEAR).unwrap_err(), "belongs to a CA"),
+        (issuer.issue_client("lone", YEAR).unwrap_err(), "without a certificate"),
         (provide(dir, ["node", "ann"], &[]).unwrap_err(), "belongs to a client"),
         (provide(dir, ["node", "admin"], &[]).unwrap_err(), "the name of the client"),
     ] {
-        assert!(error.contains(words), "{error:?} does not say {words:?}");
+        assert!(error.contains(expected_text), "{error:?} does not say {expected_text:?}");
     }
     assert_eq!(contents(), before);
-    authority.issue_client("ann", YEAR).expect("a renewal");
+    issuer.issue_client("ann", YEAR).expect("a renewal");
 }
 
 #[test]
-fn an_authority_signs_only_with_the_key_of_its_own_certificate() {
+fn a_ca_signs_only_with_the_key_of_its_own_certificate() {
     let (old, new) = (Ca::new(), Ca::new());
     let both = [&new, &old].map(|ca| std::fs::read_to_string(ca.cert()).unwrap()).concat();
     std::fs::write(old.cert(), both).unwrap();
-    Authority::open(old.dir.path()).expect("while one replaces the other, the file has both");
+    CertificateAuthority::open(old.dir.path()).expect("while one replaces the other, the file has both");
     std::fs::copy(new.cert(), old.cert()).unwrap();
-    let error = Authority::open(old.dir.path()).unwrap_err();
+    let error = CertificateAuthority::open(old.dir.path()).unwrap_err();
     assert!(error.contains("does not belong to a certificate in"), "{error}");
 }
 
@@ -315,27 +334,27 @@ fn a_uri_names_a_member_of_one_cluster() {
     let cluster = ClusterId::new(0xab);
     params.subject_alt_names = vec![SanType::URI(format!("lograft://{cluster}/n1").try_into().unwrap())];
     let shown = certificate(&params);
-    assert!(shown.is_of("n1", Some(cluster)) && shown.is_of("n1", None));
-    assert!(!shown.is_of("n1", Some(ClusterId::new(1))) && !shown.is_of("n2", Some(cluster)));
+    assert!(shown.identifies("n1", Some(cluster)) && shown.identifies("n1", None));
+    assert!(!shown.identifies("n1", Some(ClusterId::new(1))) && !shown.identifies("n2", Some(cluster)));
     params.subject_alt_names.push(SanType::DnsName("n1".try_into().unwrap()));
-    assert!(!certificate(&params).is_of("n1", Some(ClusterId::new(1))), "the URI binds it");
+    assert!(!certificate(&params).identifies("n1", Some(ClusterId::new(1))), "the URI binds it");
     assert!(
-        !certificate(&lograft::cli::authority::params("n1", YEAR)).is_of("n1", None),
+        !certificate(&lograft::cli::ca::params("n1", YEAR)).identifies("n1", None),
         "the common name is for people"
     );
 }
 
 #[test]
 fn a_certificate_that_expires_soon_is_reported() {
-    assert_eq!(expiry_warning("the", today() + YEAR), None);
-    assert!(expiry_warning("the", today() + 12 * DAY + DAY / 2).unwrap().contains("in 12 days"));
-    assert!(expiry_warning("the", today() - DAY).unwrap().contains("has expired"));
+    assert_eq!(expiry_warning("the", system_time() + YEAR), None);
+    assert!(expiry_warning("the", system_time() + 12 * DAY + DAY / 2).unwrap().contains("in 12 days"));
+    assert!(expiry_warning("the", system_time() - DAY).unwrap().contains("has expired"));
 }
 
 #[test]
-fn a_key_that_everybody_can_read_is_reported_until_that_ends() {
+fn a_world_readable_key_is_reported_until_it_is_fixed() {
     let ca = Ca::with_node(HERE);
-    let files = ca.of_port("node", None);
+    let files = ca.port_files("node", None);
     let allow = |mode| std::fs::set_permissions(&files.key, Permissions::from_mode(mode)).unwrap();
     // A group may be meant to read it: that of a pod, for example.
     allow(0o640);
@@ -362,32 +381,33 @@ async fn shown(port: &Arc<Tls>, client: PortTls) -> PeerCertificate {
 }
 
 #[tokio::test]
-async fn a_certificate_counts_until_it_expires_or_its_authority_is_withdrawn() {
+async fn a_certificate_is_valid_until_it_expires_or_its_ca_is_withdrawn() {
     let (ca, next) = (Ca::with_node(HERE), Ca::new());
     let mut short = params("short", YEAR);
-    short.not_after = (today() + Duration::from_secs(4)).into();
-    ca.authority.issue("short", short).unwrap();
-    ca.authority.issue_client("ann", YEAR).unwrap();
+    short.not_after = (system_time() + Duration::from_secs(4)).into();
+    ca.issuer.issue("short", short).unwrap();
+    ca.issuer.issue_client("ann", YEAR).unwrap();
     let trusted = ca.dir.path().join("trusted.crt");
     std::fs::copy(ca.cert(), &trusted).unwrap();
-    let files = PortTls { trusted_ca: Some(trusted.clone()), ..ca.of_port("node", None) };
+    let files = PortTls { trusted_ca: Some(trusted.clone()), ..ca.port_files("node", None) };
     let port = Arc::new(load_port(files).unwrap());
     let begun = Instant::now();
-    let expires = Arc::clone(&port).distrusts(shown(&port, ca.of_port("short", Some(&ca))).await);
+    let expires = Arc::clone(&port).wait_until_invalid(shown(&port, ca.port_files("short", Some(&ca))).await);
     tokio::time::timeout(Duration::from_secs(20), expires).await.expect("it expires");
     assert!(begun.elapsed() < Duration::from_secs(15), "and no later");
 
     // One that nobody needs may have expired long ago.
     let mut spare = params("spare", YEAR);
-    spare.not_after = (today() - Duration::from_secs(60)).into();
+    spare.not_after = (system_time() - Duration::from_secs(60)).into();
     let spare = spare.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
     let cert = Pair::at(ca.dir.path(), "ann").cert;
     let own = std::fs::read_to_string(&cert).unwrap();
     std::fs::write(&cert, own + &spare).unwrap();
-    let mut counts = Box::pin(Arc::clone(&port).distrusts(shown(&port, ca.of_port("ann", Some(&ca))).await));
+    let mut counts =
+        Box::pin(Arc::clone(&port).wait_until_invalid(shown(&port, ca.port_files("ann", Some(&ca))).await));
     let texts = [&ca, &next].map(|ca| std::fs::read_to_string(ca.cert()).unwrap());
-    for (authorities, ends) in [(texts.concat(), false), (texts[1].clone(), true)] {
-        std::fs::write(&trusted, authorities).unwrap();
+    for (ca_roots, ends) in [(texts.concat(), false), (texts[1].clone(), true)] {
+        std::fs::write(&trusted, ca_roots).unwrap();
         port.refresh(false);
         let ended = tokio::time::timeout(VERIFIED_WITHIN + Duration::from_secs(2), &mut counts).await;
         assert_eq!(ended.is_ok(), ends, "its authority is still among them: {}", !ends);

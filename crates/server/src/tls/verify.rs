@@ -12,7 +12,7 @@ use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{Error, RootCertStore};
 
 use super::certificate::date;
-use super::{Credentials, today};
+use super::{Credentials, system_time};
 
 /// Who verifies the certificate of a port.
 #[derive(Debug)]
@@ -55,10 +55,10 @@ impl Verifier {
     /// nothing to lose. For the same reason, anything may replace an expired certificate.
     pub(super) fn regression(&self, old: &Credentials, new: &Credentials) -> Option<String> {
         let (old_roots, new_roots) = match self {
-            Self::Peers { .. } => (old.authorities.clone(), new.authorities.clone()),
+            Self::Peers { .. } => (old.ca_roots.clone(), new.ca_roots.clone()),
             Self::Clients { ca_files, .. } => {
                 // Both against today's files: withdrawing a CA for client certificates must always take effect.
-                let stores = ca_files.iter().filter_map(|file| tls::authorities(file).ok());
+                let stores = ca_files.iter().filter_map(|file| tls::load_ca_roots(file).ok());
                 let roots = Arc::new(RootCertStore { roots: stores.flat_map(|store| store.roots).collect() });
                 (Some(Arc::clone(&roots)), Some(roots))
             }
@@ -77,7 +77,7 @@ impl Verifier {
         let (mut defects, is_peer) = (self.defects(current), matches!(self, Self::Peers { .. }));
         // The library stops at the first defect, and would only repeat one that is known already.
         let checks_chain = is_peer && defects.keys().all(|check| matches!(check, Check::Name(_)));
-        let chain = self.chain_defect(current, current.authorities.clone().filter(|_| checks_chain));
+        let chain = self.chain_defect(current, current.ca_roots.clone().filter(|_| checks_chain));
         defects.retain(|check, _| match check {
             Check::NotAfter | Check::IntermediateValidity => false,
             Check::Name(_) => is_peer,
@@ -98,7 +98,7 @@ impl Verifier {
 
     /// The defects that show without verifying a signature.
     fn defects(&self, credentials: &Credentials) -> Defects {
-        let (own, now, is_peer) = (credentials.own(), today(), matches!(self, Self::Peers { .. }));
+        let (own, now, is_peer) = (credentials.own(), system_time(), matches!(self, Self::Peers { .. }));
         let mut defects = Defects::new();
         let mut require = |check, holds: bool, defect: &str| {
             if !holds {
@@ -120,11 +120,11 @@ impl Verifier {
         require(Check::IsLeaf, !own.is_ca, tls::CA_AS_LEAF);
         require(
             Check::ServerAuth,
-            own.is_of_server,
+            own.has_server_auth,
             "the certificate lacks the extended key usage serverAuth",
         );
         let no_client = "the certificate lacks the extended key usage clientAuth, which peers require";
-        require(Check::ClientAuth, !is_peer || own.is_of_client, no_client);
+        require(Check::ClientAuth, !is_peer || own.has_client_auth, no_client);
         match self {
             Self::Peers { member, cluster } => {
                 let cluster = cluster.get().copied();

@@ -22,7 +22,7 @@ pub(crate) struct AuditEvent {
     pub(super) ranges: Vec<(String, Option<String>)>,
     /// A lease, a role, a user, a member, a certificate or a request.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) of: Option<String>,
+    pub(super) request: Option<String>,
     /// So many refusals of this user have no line of their own since the last one.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) omitted: u64,
@@ -40,12 +40,12 @@ fn text(bytes: &[u8]) -> String {
 impl AuditEvent {
     /// Another member is to lead: this one, or any.
     pub(crate) fn leader_transfer(name: &str) -> Self {
-        Self { change: "move leader", of: Some(name.to_owned()), ..Self::default() }
+        Self { change: "move leader", request: Some(name.to_owned()), ..Self::default() }
     }
 
     /// What a request changes about the members.
     pub(crate) fn member_change(changes: &[MemberChange]) -> Self {
-        let words = changes.iter().filter_map(|change| match change {
+        let descriptions = changes.iter().filter_map(|change| match change {
             MemberChange::Add { name, .. } => Some(format!("add {name}")),
             MemberChange::Promote { member } => Some(format!("promote {member}")),
             MemberChange::Remove { member } => Some(format!("remove {member}")),
@@ -53,12 +53,16 @@ impl AuditEvent {
             // No client asks for it.
             MemberChange::Pin { .. } => None,
         });
-        Self { change: "members", of: Some(words.collect::<Vec<_>>().join(", ")), ..Self::default() }
+        Self {
+            change: "members",
+            request: Some(descriptions.collect::<Vec<_>>().join(", ")),
+            ..Self::default()
+        }
     }
 
-    /// Nobody's rights are checked any more, because a node was started with `--disable-rights`.
+    /// Nobody's rights are checked any more, because a node was started with `--disable-auth`.
     pub(crate) fn auth_force_disabled() -> Self {
-        Self { change: "auth disable", of: Some("--disable-rights".to_owned()), ..Self::default() }
+        Self { change: "auth disable", request: Some("--disable-auth".to_owned()), ..Self::default() }
     }
 
     /// Somebody takes a backup.
@@ -68,22 +72,22 @@ impl AuditEvent {
 
     /// Somebody reads these keys.
     pub(crate) fn read(range: &KeyRange) -> Self {
-        let mut act = Self::default();
+        let mut event = Self::default();
         if *range == KeyRange::only(&range.start) {
-            act.keys.push(text(&range.start));
+            event.keys.push(text(&range.start));
         } else {
-            act.ranges.push((text(&range.start), range.end.as_deref().map(text)));
+            event.ranges.push((text(&range.start), range.end.as_deref().map(text)));
         }
-        act
+        event
     }
 
     /// Turns the event into the denial of the request `line`, with only the beginnings of its first keys.
     pub(crate) fn denied(mut self, user: Option<String>, line: Option<&str>) -> Self {
-        (self.user, self.change, self.of) = (user, "refused", line.map(str::to_owned));
+        (self.user, self.change, self.request) = (user, "refused", line.map(str::to_owned));
         self.keys.truncate(MAX_REFUSED_KEYS);
         self.ranges.truncate(MAX_REFUSED_KEYS);
         let bounds = self.ranges.iter_mut().flat_map(|(start, end)| std::iter::once(start).chain(end));
-        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.of) {
+        for text in self.keys.iter_mut().chain(bounds).chain(&mut self.request) {
             if let Some((end, _)) = text.char_indices().nth(MAX_REFUSED_CHARS) {
                 text.truncate(end);
             }
@@ -104,10 +108,10 @@ impl AuditEvent {
         }
         let mut change = Self::default();
         change.change = match command {
-            Command::By(signer, command) => {
-                return Some(Self::write(command, effect)?.by(|| Some(signer.user().to_owned())));
+            Command::Authenticated(user_ref, command) => {
+                return Some(Self::write(command, effect)?.by(|| Some(user_ref.user().to_owned())));
             }
-            Command::Once(_, command) => return Self::write(command, effect),
+            Command::Idempotent(_, command) => return Self::write(command, effect),
             Command::Set { key, .. } => {
                 change.keys.push(text(key));
                 "set"
@@ -128,19 +132,19 @@ impl AuditEvent {
                 "txn"
             }
             Command::Grant { lease, .. } => {
-                change.of = Some(lease.to_string());
+                change.request = Some(lease.to_string());
                 "lease grant"
             }
             Command::Revoke { lease, .. } => {
-                change.of = Some(lease.to_string());
+                change.request = Some(lease.to_string());
                 "lease revoke"
             }
             Command::Access(access) => {
-                let (word, of) = of_access(access);
-                change.of = of.cloned();
-                word
+                let (action, name) = describe_auth_change(access);
+                change.request = name.cloned();
+                action
             }
-            Command::Forget { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,
+            Command::CompactTombstones { .. } | Command::Bump { .. } | Command::Checkpoint(_) => return None,
         };
         Some(change)
     }
@@ -163,7 +167,7 @@ impl AuditEvent {
     }
 }
 
-fn of_access(change: &AccessChange) -> (&'static str, Option<&String>) {
+fn describe_auth_change(change: &AccessChange) -> (&'static str, Option<&String>) {
     match change {
         AccessChange::Enable => ("auth enable", None),
         AccessChange::Disable => ("auth disable", None),

@@ -7,7 +7,7 @@
 //! If the log is required (`--audit-log-required`), a change is noted before it is made, too, and refused if that fails.
 //!
 //! Caveat: a flood of refusals is not told one by one ([`RecentLines`]). The next refusal of the same user that has a
-//! line says how many there were. If none follows within [`OMITTED_TOLD_AFTER`], or the node stops, a line says only that.
+//! line says how many there were. If none follows within [`OMITTED_REPORT_DELAY`], or the node stops, a line says only that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, Metadata, OpenOptions};
@@ -22,7 +22,7 @@ use std::time::Duration;
 use lograft_actor::rate_limited_log::{RateLimitedLog, RecentLines};
 use lograft_actor::tasks::spawn;
 use lograft_node::WriteBlocker;
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_types::Revision;
 use serde::Serialize;
 use tracing::error;
@@ -33,7 +33,7 @@ use super::AuditEvent;
 const MAX_CERTIFICATES: usize = 10_000;
 
 /// Refusals without a line of their own are counted in the log after this time at the latest.
-const OMITTED_TOLD_AFTER: Duration = Duration::from_secs(10);
+const OMITTED_REPORT_DELAY: Duration = Duration::from_secs(10);
 
 /// The file. It may be renamed, removed, or copied and emptied at any time: the next line is in the file of its name.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ pub struct AuditLog {
     failures: RateLimitedLog,
     /// The refusals of each user. So nobody uses up the lines of others.
     refusals: Mutex<BTreeMap<Option<String>, Refusals>>,
-    /// [`OMITTED_TOLD_AFTER`], except in tests.
-    omitted_told_after: Duration,
+    /// [`OMITTED_REPORT_DELAY`], except in tests.
+    omitted_report_delay: Duration,
     /// What is wrong with the file.
     problems: RecentLines,
     /// The certificates that were shown since the start, by their ids.
@@ -101,7 +101,7 @@ impl AuditLog {
             is_failing: AtomicBool::new(false),
             failures: RateLimitedLog::default(),
             refusals: Mutex::default(),
-            omitted_told_after: OMITTED_TOLD_AFTER,
+            omitted_report_delay: OMITTED_REPORT_DELAY,
             problems: RecentLines::default(),
             certificates: Mutex::default(),
         })
@@ -139,22 +139,22 @@ impl AuditLog {
     }
 
     /// Records a denied request, unless its user has had too many lately.
-    pub(crate) fn record_denial(self: &Arc<Self>, from: Option<IpAddr>, act: AuditEvent) {
+    pub(crate) fn record_denial(self: &Arc<Self>, from: Option<IpAddr>, event: AuditEvent) {
         let mut refusals = self.refusals();
-        let own = refusals.entry(act.user.clone()).or_default();
-        if !own.lines.is_news(format!(
+        let own = refusals.entry(event.user.clone()).or_default();
+        if !own.lines.should_log(format!(
             "{from:?} {:?} {:?} {:?}",
-            act.of,
-            act.keys.first(),
-            act.ranges.first()
+            event.request,
+            event.keys.first(),
+            event.ranges.first()
         )) {
             own.omitted += 1;
             if !std::mem::replace(&mut own.is_timed, true) {
-                let (audit, delay) = (Arc::downgrade(self), self.omitted_told_after);
+                let (audit, delay) = (Arc::downgrade(self), self.omitted_report_delay);
                 spawn(async move {
                     tokio::time::sleep(delay).await;
                     if let Some(audit) = audit.upgrade() {
-                        audit.tell_omitted(act.user);
+                        audit.record_omitted(event.user);
                     }
                 });
             }
@@ -162,11 +162,11 @@ impl AuditLog {
         }
         let omitted = std::mem::take(&mut own.omitted);
         drop(refusals);
-        self.record(from, &AuditEvent { omitted, ..act }, None);
+        self.record(from, &AuditEvent { omitted, ..event }, None);
     }
 
     /// Notes how many refusals of a user have had no line, if any.
-    fn tell_omitted(&self, user: Option<String>) {
+    fn record_omitted(&self, user: Option<String>) {
         let mut refusals = self.refusals();
         let own = refusals.entry(user.clone()).or_default();
         own.is_timed = false;
@@ -194,9 +194,9 @@ impl AuditLog {
         let is_new = known.insert(id.to_owned());
         drop(known);
         if is_new {
-            let of = Some(format!("certificate {id}"));
+            let request = Some(format!("certificate {id}"));
             let user = common_name.map(str::to_owned);
-            self.record(from, &AuditEvent { user, change: "login", of, ..AuditEvent::default() }, None);
+            self.record(from, &AuditEvent { user, change: "login", request, ..AuditEvent::default() }, None);
         }
     }
 
@@ -210,7 +210,8 @@ impl AuditLog {
     ) -> io::Result<()> {
         self.append(from, change, revision, begins).inspect_err(|error| {
             let path = self.path.display();
-            self.failures.tell(|others| error!(%path, %error, others, "a line is missing in the audit log"));
+            self.failures
+                .record(|others| error!(%path, %error, others, "a line is missing in the audit log"));
         })
     }
 
@@ -221,7 +222,7 @@ impl AuditLog {
         revision: Option<Revision>,
         begins: bool,
     ) -> io::Result<()> {
-        let time = humantime::format_rfc3339_millis(today()).to_string();
+        let time = humantime::format_rfc3339_millis(system_time()).to_string();
         let line = Line { time, from, change, revision, begins };
         let line = serde_json::to_string(&line).expect("its parts are text and numbers");
         let mut file = self.file();
@@ -242,7 +243,7 @@ impl AuditLog {
         }
         match LogFile::open(&self.path) {
             Ok(file) => *open = file,
-            Err(error) if self.problems.is_news(error.to_string()) => {
+            Err(error) if self.problems.should_log(error.to_string()) => {
                 let path = self.path.display();
                 error!(%path, %error, "the audit log cannot be opened again: the old file is used");
             }
@@ -254,7 +255,7 @@ impl AuditLog {
 impl Drop for AuditLog {
     fn drop(&mut self) {
         let users: Vec<_> = self.refusals().keys().cloned().collect();
-        users.into_iter().for_each(|user| self.tell_omitted(user));
+        users.into_iter().for_each(|user| self.record_omitted(user));
     }
 }
 
@@ -306,7 +307,7 @@ fn blocker(error: io::Error) -> WriteBlocker {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use lograft_kv::{Command, Effect, KeyRange, Op, Refusal, Signer, Txn};
+    use lograft_kv::{Command, Effect, KeyRange, Op, Refusal, Txn, UserRef};
 
     use super::*;
 
@@ -320,12 +321,12 @@ mod tests {
     }
 
     #[test]
-    fn a_line_tells_who_has_changed_what_and_never_a_value() {
+    fn a_line_records_the_user_and_the_change_but_never_a_value() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let audit = AuditLog::open(&path, false).unwrap();
         let txn = Txn { success: vec![set("a")], failure: vec![set("b")], ..Txn::default() };
-        let command = Command::By(Signer::User("ann".to_owned()), Box::new(Command::Txn(txn)));
+        let command = Command::Authenticated(UserRef::User("ann".to_owned()), Box::new(Command::Txn(txn)));
         let unknown = AuditEvent::write(&command, None).unwrap();
         audit.record(Some([10, 0, 0, 7].into()), &unknown, None);
         let line = std::fs::read_to_string(&path).unwrap();
@@ -339,16 +340,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         let mut audit = AuditLog::open(&path, false).unwrap();
-        audit.omitted_told_after = Duration::ZERO;
+        audit.omitted_report_delay = Duration::ZERO;
         let audit = Arc::new(audit);
         let last_line = || std::fs::read_to_string(&path).unwrap().lines().last().unwrap().to_owned();
         (0..4).for_each(|_| deny(&audit, Some("eve".to_owned()), None, None));
-        let told = async {
+        let second_line = async {
             while lines(&path) < 2 {
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), told).await.expect("a second line");
+        tokio::time::timeout(Duration::from_secs(60), second_line).await.expect("a second line");
         assert!(last_line().contains(r#""user":"eve","change":"refused","omitted":3"#), "{}", last_line());
         deny(&audit, Some("eve".to_owned()), None, None);
         drop(audit);
@@ -367,13 +368,16 @@ mod tests {
         deny(&audit, Some("ann".to_owned()), read(), None);
         deny(&audit, Some("eve".to_owned()), read(), None);
         let lines = std::fs::read_to_string(&path).unwrap();
-        let [long, of_ann, of_eve] = lines.lines().collect::<Vec<_>>()[..] else { panic!("{lines}") };
+        let [long, ann_line, eve_line] = lines.lines().collect::<Vec<_>>()[..] else { panic!("{lines}") };
         assert!(long.len() < 8 << 10, "{} bytes", long.len());
         assert!(
-            of_ann.ends_with(r#""user":"ann","change":"refused","keys":["k"],"revision":null}"#),
-            "{of_ann}"
+            ann_line.ends_with(r#""user":"ann","change":"refused","keys":["k"],"revision":null}"#),
+            "{ann_line}"
         );
-        assert!(of_eve.contains(r#""user":"eve","change":"refused","keys":["k"],"omitted":2"#), "{of_eve}");
+        assert!(
+            eve_line.contains(r#""user":"eve","change":"refused","keys":["k"],"omitted":2"#),
+            "{eve_line}"
+        );
     }
 
     fn lines(path: &Path) -> usize {
@@ -385,14 +389,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (path, older) = (dir.path().join("audit"), dir.path().join("audit.1"));
         let audit = AuditLog::open(&path, false).unwrap();
-        let act = AuditEvent::backup();
-        audit.record(None, &act, None);
+        let event = AuditEvent::backup();
+        audit.record(None, &event, None);
         std::fs::rename(&path, &older).unwrap();
-        audit.record(None, &act, None);
-        audit.record(None, &act, None);
+        audit.record(None, &event, None);
+        audit.record(None, &event, None);
         assert_eq!((lines(&older), lines(&path)), (1, 2));
         std::fs::remove_file(&path).unwrap();
-        audit.record(None, &act, None);
+        audit.record(None, &event, None);
         assert_eq!((lines(&path), audit.missing()), (1, 0));
     }
 
@@ -410,12 +414,12 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_noted_is_counted_and_refused_if_the_log_is_required() {
-        let act = AuditEvent::backup();
+    fn an_unrecordable_change_is_counted_and_rejected_if_the_log_is_required() {
+        let event = AuditEvent::backup();
         for is_required in [false, true] {
             let audit = AuditLog::open(Path::new("/dev/full"), is_required).unwrap();
-            assert_eq!(audit.announce(None, &act).is_err(), is_required);
-            audit.record(None, &act, None);
+            assert_eq!(audit.announce(None, &event).is_err(), is_required);
+            audit.record(None, &event, None);
             assert_eq!(audit.missing(), 1 + u64::from(is_required));
         }
     }
@@ -452,12 +456,12 @@ mod tests {
         }
         assert!((1..100).contains(&lines(&path)), "{}", lines(&path));
         let first = std::fs::read_to_string(&path).unwrap();
-        let expected = r#""user":"ann","change":"refused","of":"GET /v1/kv/0","revision":null}"#;
+        let expected = r#""user":"ann","change":"refused","request":"GET /v1/kv/0","revision":null}"#;
         assert!(first.lines().next().unwrap().ends_with(expected), "{first}");
     }
 
     #[test]
-    fn what_has_changed_nothing_is_not_there() {
+    fn a_write_without_effect_is_not_recorded() {
         let txn = |op| Command::Txn(Txn { success: vec![op], ..Txn::default() });
         assert!(AuditEvent::write(&txn(set("a")), Some(&Effect::Refused(Refusal::Forbidden))).is_none());
         assert!(AuditEvent::write(&txn(Op::Get { key: Bytes::from_static(b"a") }), None).is_none());

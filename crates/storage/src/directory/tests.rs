@@ -22,12 +22,12 @@ fn meta() -> Meta {
         node_id: NodeId::new(1 << 63),
         name: "n1".to_owned(),
         incarnation: u64::MAX - 1,
-        standing: Standing::Member,
+        member_state: MemberState::Member,
         added_index: LogIndex::ZERO,
         members: vec![member(1 << 63, "n1"), member(2, "n2")],
-        founders: Vec::new(),
+        initial_members: Vec::new(),
         has_log: false,
-        founded_alone_s: None,
+        bootstrapped_alone_s: None,
         replaces: None,
         peer_url: None,
         reached_at: None,
@@ -45,7 +45,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_directory_is_made_and_remembers_whose_it_is() {
+fn a_directory_is_created_and_persists_its_identity() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("a/b/n1.lograft");
     let mut directory = Directory::open(&path).unwrap();
@@ -96,18 +96,18 @@ fn no_node_starts_after_a_restore_that_failed_and_left_nothing() {
 }
 
 #[test]
-fn a_directory_is_removed_only_if_its_node_was_never_let_in() {
+fn a_directory_is_removed_only_if_its_node_never_joined() {
     let temporary = tempfile::tempdir().unwrap();
-    for (standing, node_id, stays) in
-        [(Standing::Joining, 0, false), (Standing::Restored, 1, true), (Standing::Member, 1, true)]
+    for (member_state, node_id, stays) in
+        [(MemberState::Joining, 0, false), (MemberState::Restored, 1, true), (MemberState::Member, 1, true)]
     {
         let path = temporary.path().join(node_id.to_string());
         let mut directory = Directory::open(&path).unwrap();
         if directory.meta().is_none() {
-            directory.initialize(Meta { standing, node_id: NodeId::new(node_id), ..meta() }).unwrap();
+            directory.initialize(Meta { member_state, node_id: NodeId::new(node_id), ..meta() }).unwrap();
         }
         directory.abandon();
-        assert_eq!(path.exists(), stays, "{standing:?}");
+        assert_eq!(path.exists(), stays, "{member_state:?}");
     }
 }
 
@@ -124,7 +124,7 @@ fn foreign_content_is_left_alone() {
 }
 
 #[test]
-fn what_a_first_start_leaves_when_it_is_cut_short_is_no_obstacle() {
+fn leftovers_of_an_interrupted_first_start_are_tolerated() {
     let temporary = tempfile::tempdir().unwrap();
     fs::write(temporary.path().join("meta.json.tmp"), "{\"format_ver").unwrap();
     fs::write(temporary.path().join("LOCK"), "").unwrap();
@@ -133,7 +133,7 @@ fn what_a_first_start_leaves_when_it_is_cut_short_is_no_obstacle() {
 }
 
 #[test]
-fn a_newer_format_a_broken_meta_and_a_lost_one_are_told_apart() {
+fn newer_broken_and_missing_meta_files_give_distinct_errors() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("meta.json");
     fs::write(&path, "{\"format_version\": 99, \"shape\": \"unknown\"}").unwrap();
@@ -154,13 +154,13 @@ fn a_newer_format_a_broken_meta_and_a_lost_one_are_told_apart() {
 }
 
 #[test]
-fn a_directory_is_founded_once_it_says_whose_it_is() {
+fn a_directory_is_initialized_once_it_has_a_meta_file() {
     let temporary = tempfile::tempdir().unwrap();
-    assert!(!Directory::is_founded(&temporary.path().join("none")));
+    assert!(!Directory::is_initialized(&temporary.path().join("none")));
     let mut directory = Directory::open(temporary.path()).unwrap();
-    assert!(!Directory::is_founded(temporary.path()));
+    assert!(!Directory::is_initialized(temporary.path()));
     directory.initialize(meta()).unwrap();
-    assert!(Directory::is_founded(temporary.path()));
+    assert!(Directory::is_initialized(temporary.path()));
 }
 
 #[test]
@@ -213,13 +213,13 @@ fn a_directory_of_an_older_format_is_refused_and_not_changed() {
 }
 
 #[test]
-fn what_a_node_is_in_its_cluster_is_rewritten_and_its_incarnation_never() {
+fn the_member_state_can_be_updated_but_not_the_incarnation() {
     let temporary = tempfile::tempdir().unwrap();
     let mut directory = Directory::open(temporary.path()).unwrap();
     let joining = Meta {
         cluster_id: ClusterId::new(0),
         node_id: NodeId::new(0),
-        standing: Standing::Joining,
+        member_state: MemberState::Joining,
         members: Vec::new(),
         ..meta()
     };
@@ -234,22 +234,27 @@ fn what_a_node_is_in_its_cluster_is_rewritten_and_its_incarnation_never() {
     directory.update(member.clone()).unwrap();
     let mut directory = reopened(directory);
     assert_eq!(directory.meta(), Some(&member));
-    let removed = Meta { standing: Standing::Removed, ..member };
+    let removed = Meta { member_state: MemberState::Removed, ..member };
     directory.update(removed.clone()).unwrap();
     assert_eq!(reopened(directory).meta(), Some(&removed));
 }
 
 #[test]
-fn a_meta_file_of_a_node_without_an_id_is_damaged_unless_it_joins() {
-    for (node, standing) in [(0, Standing::Member), (0, Standing::Removed), (5, Standing::Joining)] {
-        let json = encoded(&Meta { node_id: NodeId::new(node), standing, ..meta() });
+fn a_meta_file_without_a_node_id_is_corrupt_unless_joining() {
+    for (node, member_state) in
+        [(0, MemberState::Member), (0, MemberState::Removed), (5, MemberState::Joining)]
+    {
+        let json = encoded(&Meta { node_id: NodeId::new(node), member_state, ..meta() });
         let parsed = parse_meta(Path::new("d"), &json);
-        assert!(matches!(parsed, Err(DirectoryError::BrokenMeta { .. })), "{node} {standing:?}: {parsed:?}");
+        assert!(
+            matches!(parsed, Err(DirectoryError::BrokenMeta { .. })),
+            "{node} {member_state:?}: {parsed:?}"
+        );
     }
 }
 
 #[test]
-fn a_meta_file_without_a_format_an_incarnation_or_a_checksum_is_damaged() {
+fn a_meta_file_without_a_format_an_incarnation_or_a_checksum_is_corrupt() {
     for json in [
         encoded(&Meta { format_version: 0, ..meta() }),
         encoded(&Meta { incarnation: 0, ..meta() }),
@@ -261,7 +266,7 @@ fn a_meta_file_without_a_format_an_incarnation_or_a_checksum_is_damaged() {
 }
 
 #[test]
-fn a_database_file_without_the_mark_of_a_restore_is_somebodys_backup() {
+fn a_snapshot_without_a_restore_marker_is_treated_as_a_backup() {
     for name in ["0000000000000009.db", "0000000000000009.db.tmp"] {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path();
@@ -277,7 +282,7 @@ fn a_database_file_without_the_mark_of_a_restore_is_somebodys_backup() {
 }
 
 #[test]
-fn a_restore_goes_only_where_nothing_is() {
+fn a_restore_requires_an_empty_directory() {
     let temporary = tempfile::tempdir().unwrap();
     let path = temporary.path().join("a/b");
     Directory::check_for_restore(&path).unwrap();

@@ -18,30 +18,30 @@ const MAX_PAYLOAD_BYTES: u64 = 1500;
 /// that was damaged at rest is refused, or is still a log.
 pub fn directory(bytes: &[u8]) -> &'static str {
     let mut input = Unstructured::new(bytes);
-    let mut life = Life::begin();
+    let mut harness = Harness::begin();
     for _ in 0..MAX_STEPS {
         if input.is_empty() {
             break;
         }
         match input.byte() {
-            choice if choice < 250 => life.step(choice, &mut input),
-            _ => return life.damage(&mut input),
+            choice if choice < 250 => harness.step(choice, &mut input),
+            _ => return harness.corrupt(&mut input),
         }
     }
-    let os = life.os.kill();
+    let os = harness.os.kill();
     os.set_free_bytes(u64::MAX);
-    let (found, _) = open_and_go_on(&os, life.database).expect("what the log wrote opens again");
-    assert!(life.log.is_none() || life.now().is_kept_by(&found), "a killed process loses nothing");
+    let (found, _) = open_and_append(&os, harness.snapshot).expect("what the log wrote opens again");
+    assert!(harness.log.is_none() || harness.now().is_kept_by(&found), "a killed process loses nothing");
     "whole"
 }
 
-struct Life {
+struct Harness {
     os: MemOs,
     /// `None` after a disk failure.
     log: Option<Log<MemOs>>,
     next_write: WriteSeq,
     /// A durable database file covers the entries up to this one.
-    database: EntryId,
+    snapshot: EntryId,
     /// The commit index that the log was told.
     committed: LogIndex,
     /// The states that a power cut may leave: the durable one and each later one, record by record. They ignore
@@ -58,27 +58,27 @@ impl Content {
     }
 
     /// What a start makes of this state after a database file was installed.
-    fn given_way(self, database: EntryId) -> Self {
-        let has_it = self.log_start == database || self.entries.iter().any(|entry| entry.id == database);
+    fn after_reset_to(self, snapshot: EntryId) -> Self {
+        let has_it = self.log_start == snapshot || self.entries.iter().any(|entry| entry.id == snapshot);
         if has_it {
             return self;
         }
-        let newer = HardState { term: database.term, vote: None };
-        let hard_state = if self.hard_state.term < database.term { newer } else { self.hard_state };
-        Self { hard_state, log_start: database, entries: Vec::new() }
+        let newer = HardState { term: snapshot.term, vote: None };
+        let hard_state = if self.hard_state.term < snapshot.term { newer } else { self.hard_state };
+        Self { hard_state, log_start: snapshot, entries: Vec::new() }
     }
 }
 
-impl Life {
+impl Harness {
     fn begin() -> Self {
         let os = MemOs::new();
         let (log, recovered) = try_open(&os).expect("a log is begun on an empty disk");
-        let states = vec![Content::of(&log, &recovered)];
+        let states = vec![Content::from_log(&log, &recovered)];
         Self {
             os,
             log: Some(log),
             next_write: recovered.next_write,
-            database: EntryId::ORIGIN,
+            snapshot: EntryId::ORIGIN,
             committed: LogIndex::ZERO,
             states,
         }
@@ -102,7 +102,7 @@ impl Life {
                 let os = self.os.crash(input.u64());
                 os.set_free_bytes(u64::MAX);
                 os.stop_after(u64::from(input.byte() % 16));
-                drop(open_after(&os, self.database));
+                drop(open_after(&os, self.snapshot));
                 self.reopen(&os.crash(input.u64()));
             }
             // A flush fails: writes since the last one may be there or not, and nothing more is written.
@@ -146,7 +146,7 @@ impl Life {
                 self.committed = self.committed.max(write.committed);
                 self.remember(&write);
             }
-            Err(LogError::NoRoom { .. }) => {
+            Err(LogError::NoSpace { .. }) => {
                 assert!(
                     bytes == 0 || bytes > credit_bytes,
                     "{bytes} bytes do not fit into a credit of {credit_bytes}"
@@ -204,15 +204,15 @@ impl Life {
         let write = LogWrite { seq: self.next_write, reset: Some(log_start), ..LogWrite::default() };
         match log.append_write(&write) {
             Ok(()) => self.next_write = write.seq.next(),
-            Err(LogError::NoRoom { .. }) => return,
+            Err(LogError::NoSpace { .. }) => return,
             Err(_) => self.log = None,
         }
         // The database file was durable before.
         let hard_state = self.now().hard_state;
-        self.database = log_start;
+        self.snapshot = log_start;
         self.committed = log_start.index;
         let states = std::mem::take(&mut self.states);
-        self.states = states.into_iter().map(|state| state.given_way(log_start)).collect();
+        self.states = states.into_iter().map(|state| state.after_reset_to(log_start)).collect();
         self.states.push(Content { hard_state, log_start, entries: Vec::new() });
     }
 
@@ -225,9 +225,9 @@ impl Life {
         self.committed = LogIndex::new(self.committed.get() + input.below(above + 1));
         log.commit(self.committed);
         let covered = now.entries.iter().find(|entry| entry.id.index == self.committed);
-        self.database = covered.map_or(self.database, |entry| entry.id);
-        let tail = input.below(4).min(self.database.index.get());
-        log.compact(LogIndex::new(self.database.index.get() - tail));
+        self.snapshot = covered.map_or(self.snapshot, |entry| entry.id);
+        let tail = input.below(4).min(self.snapshot.index.get());
+        log.compact(LogIndex::new(self.snapshot.index.get() - tail));
         if let Some(mut removal) = log.take_removal() {
             // Sometimes the removal is interrupted, and a later one finishes it.
             if input.byte() < 128 {
@@ -245,8 +245,8 @@ impl Life {
     fn reopen(&mut self, after: &MemOs) {
         after.set_free_bytes(u64::MAX);
         self.log = None;
-        let (log, recovered) = open_after(after, self.database).expect("a power cut is no damage");
-        let found = Content::of(&log, &recovered);
+        let (log, recovered) = open_after(after, self.snapshot).expect("a power cut is no damage");
+        let found = Content::from_log(&log, &recovered);
         let is_known = self.states.iter().any(|state| state.is_kept_by(&found));
         assert!(is_known, "nothing durable is lost, nothing is invented: {recovered:?}");
         assert!(recovered.committed <= self.committed, "nobody said that more is committed");
@@ -258,29 +258,29 @@ impl Life {
     }
 
     /// The node is stopped, and its files are damaged.
-    fn damage(self, input: &mut Unstructured<'_>) -> &'static str {
+    fn corrupt(self, input: &mut Unstructured<'_>) -> &'static str {
         let os = self.os.kill();
-        let database = self.database;
+        let snapshot = self.snapshot;
         drop(self.log);
         while !input.is_empty() {
             let names = os.list(dir()).expect("a disk that works");
             let Some(name) = names.get(usize::from(input.byte()) % names.len().max(1)) else { break };
             let path = dir().join(name);
             let mut contents = os.contents(&path).expect("a file that was listed");
-            let place = input.below(contents.len().max(1) as u64);
+            let position = input.below(contents.len().max(1) as u64);
             match input.byte() % 8 {
-                0 | 1 => drop(os.flip_bit(&path, place * 8 + u64::from(input.byte() % 8))),
+                0 | 1 => drop(os.flip_bit(&path, position * 8 + u64::from(input.byte() % 8))),
                 2 => {
                     let length = usize::from(input.byte());
-                    os.overwrite(&path, place, input.take(length));
+                    os.overwrite(&path, position, input.take(length));
                 }
                 3 => {
-                    let end = contents.len().min(place as usize + usize::from(input.u16()));
-                    contents[place as usize..end].fill(0);
+                    let end = contents.len().min(position as usize + usize::from(input.u16()));
+                    contents[position as usize..end].fill(0);
                     os.put(&path, contents);
                 }
                 4 => {
-                    contents.truncate(place as usize);
+                    contents.truncate(position as usize);
                     os.put(&path, contents);
                 }
                 5 => {
@@ -293,7 +293,7 @@ impl Life {
             }
         }
         os.set_free_bytes(u64::MAX);
-        match open_and_go_on(&os, database) {
+        match open_and_append(&os, snapshot) {
             Ok(_) => "damage survived",
             Err(_) => "damage found",
         }

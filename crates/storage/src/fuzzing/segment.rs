@@ -29,7 +29,7 @@ pub fn segment(bytes: &[u8]) -> &'static str {
         }
     }
     inspect(&os);
-    match open_and_go_on(&os, EntryId::ORIGIN) {
+    match open_and_append(&os, EntryId::ORIGIN) {
         Ok((_, recovered)) => recovered.repaired.map_or("whole", |_| "cut"),
         Err(LogError::Corrupt { .. } | LogError::Gap { .. } | LogError::Contradiction { .. }) => "damaged",
         Err(LogError::Newer { .. }) => "newer",
@@ -50,7 +50,7 @@ fn inspect(os: &MemOs) {
             assert_eq!((recovered.hard_state, recovered.log_start, log.last().index), nothing);
         }
         (Some(Problem::Torn(shown)), Ok((_, recovered))) => assert_eq!(recovered.repaired, Some(shown)),
-        (Some(Problem::Damaged(shown)), Err(error)) => assert_eq!(shown.to_string(), error.to_string()),
+        (Some(Problem::Corrupt(shown)), Err(error)) => assert_eq!(shown.to_string(), error.to_string()),
         (problem, opened) => panic!("shown: {problem:?}, opened: {:?}", opened.map(|(_, found)| found)),
     }
 }
@@ -177,11 +177,11 @@ impl Forger {
                 (self.committed, self.last) = (log_start.index, log_start);
             }
             9 => {
-                let told = input.byte();
-                let committed = match told {
+                let commit_choice = input.byte();
+                let committed = match commit_choice {
                     0..=99 => self.committed,
                     100..=199 => self.last.index,
-                    _ => LogIndex::new(u64::from(told)),
+                    _ => LogIndex::new(u64::from(commit_choice)),
                 };
                 self.committed = committed;
                 let payload = encode_committed(committed);

@@ -6,7 +6,7 @@ use lograft_types::EntryKind;
 use super::*;
 use crate::testing::{IDENTITY, dir, entries, hard_state, open, write};
 
-fn look(os: &MemOs) -> (Vec<InspectedRecord>, Option<Problem>) {
+fn inspect_all(os: &MemOs) -> (Vec<InspectedRecord>, Option<Problem>) {
     let mut seen = Vec::new();
     let mut problem = None;
     for item in records(os.clone(), dir(), IDENTITY, EntryId::ORIGIN) {
@@ -30,7 +30,7 @@ fn some_log() -> MemOs {
 fn all_records_of_a_whole_log_are_seen_in_order() {
     let os = some_log();
     let before = os.counts();
-    let (seen, problem) = look(&os);
+    let (seen, problem) = inspect_all(&os);
     assert!(problem.is_none());
     let payloads: Vec<_> = seen
         .iter()
@@ -47,15 +47,15 @@ fn all_records_of_a_whole_log_are_seen_in_order() {
 }
 
 #[test]
-fn a_damaged_log_shows_what_is_readable_and_then_the_damage() {
+fn a_corrupt_log_shows_readable_records_and_then_the_corruption() {
     let os = some_log();
-    let (whole, _) = look(&os);
+    let (whole, _) = inspect_all(&os);
     let bad = &whole[50];
     os.flip_bit(&crate::segment::segment_path(dir(), bad.segment), (bad.offset + 45) * 8);
-    let (seen, problem) = look(&os);
+    let (seen, problem) = inspect_all(&os);
     assert_eq!(seen, whole[..50]);
     match problem {
-        Some(Problem::Damaged(LogError::Corrupt { offset, .. })) => assert_eq!(offset, bad.offset),
+        Some(Problem::Corrupt(LogError::Corrupt { offset, .. })) => assert_eq!(offset, bad.offset),
         other => panic!("{other:?}"),
     }
 }
@@ -63,30 +63,30 @@ fn a_damaged_log_shows_what_is_readable_and_then_the_damage() {
 #[test]
 fn a_torn_tail_is_shown_and_not_cut() {
     let os = some_log();
-    let (whole, _) = look(&os);
+    let (whole, _) = inspect_all(&os);
     let last = whole.last().unwrap();
     let file = crate::segment::segment_path(dir(), last.segment);
     os.overwrite(&file, last.offset + 48, b"torn");
     for _ in 0..2 {
-        let (seen, problem) = look(&os);
+        let (seen, problem) = inspect_all(&os);
         assert_eq!(seen, whole);
         assert!(matches!(problem, Some(Problem::Torn(cut)) if cut.bytes_cut == 4));
     }
 }
 
 #[test]
-fn a_directory_without_a_log_says_so() {
-    let (seen, problem) = look(&MemOs::new());
+fn a_directory_without_a_log_is_reported() {
+    let (seen, problem) = inspect_all(&MemOs::new());
     assert!(seen.is_empty() && matches!(problem, Some(Problem::NoLog(_))), "{problem:?}");
 }
 
 #[test]
-fn a_log_whose_segments_are_gone_says_so() {
+fn a_log_whose_segments_are_missing_is_reported() {
     let os = some_log();
     for id in 1..=os.list(dir()).unwrap().len() as u64 {
         let _ = os.remove(&crate::segment::segment_path(dir(), id));
     }
-    let (seen, problem) = look(&os);
-    let Some(Problem::Damaged(damage)) = problem else { panic!("{problem:?}") };
-    assert!(seen.is_empty() && damage.to_string().contains("begun once"), "{damage}");
+    let (seen, problem) = inspect_all(&os);
+    let Some(Problem::Corrupt(corruption)) = problem else { panic!("{problem:?}") };
+    assert!(seen.is_empty() && corruption.to_string().contains("begun once"), "{corruption}");
 }

@@ -40,19 +40,19 @@ impl<O: Os> Log<O> {
         dir: &Path,
         identity: Identity,
         options: LogOptions,
-        database: EntryId,
+        snapshot: EntryId,
     ) -> Result<(Self, RecoveredLog), LogError> {
-        Self::refresh(os, dir)?.open(identity, options, database)
+        Self::refresh(os, dir)?.open(identity, options, snapshot)
     }
 
     fn recover(
         FreshLog { os, dir }: FreshLog<O>,
         identity: Identity,
         options: LogOptions,
-        database: EntryId,
+        snapshot: EntryId,
     ) -> Result<(Self, RecoveredLog), LogError> {
         options.check()?;
-        let mut found = recovery::examine(&os, &dir, identity, database)?;
+        let mut found = recovery::examine(&os, &dir, identity, snapshot)?;
         let dir = dir.as_path();
         let names = os.list(dir).map_err(LogError::io("list", dir))?;
         let was_started = names.iter().any(|name| name == recovery::STARTED_FILE);
@@ -69,7 +69,7 @@ impl<O: Os> Log<O> {
             None => Self::begin(os, dir, identity, options, &found)?,
         };
         if is_superseded {
-            log.give_way(database)?;
+            log.reset_to_snapshot(snapshot)?;
         }
         let recovered = RecoveredLog {
             hard_state: log.state.hard_state,
@@ -113,7 +113,7 @@ impl<O: Os> Log<O> {
             durable: tail.offset,
             last_crc: tail.last_crc,
             last_kind: tail.last_kind,
-            told_committed: found.told_committed,
+            recorded_committed: found.recorded_committed,
         };
         let mut log =
             Self::assemble(os, dir, identity, options, (found.state, found.index), active, prepared);
@@ -152,15 +152,15 @@ impl<O: Os> Log<O> {
     }
 
     /// Finishes an install that was cut short after its database file got its name: drops all entries.
-    fn give_way(&mut self, database: EntryId) -> Result<(), LogError> {
+    fn reset_to_snapshot(&mut self, snapshot: EntryId) -> Result<(), LogError> {
         mark!(InstallFinished);
-        let newer = self.state.hard_state.term < database.term;
-        let hard_state = newer.then_some(HardState { term: database.term, vote: None });
-        self.make_room([HARD_STATE_BYTES, RESET_BYTES].into_iter())?;
+        let newer = self.state.hard_state.term < snapshot.term;
+        let hard_state = newer.then_some(HardState { term: snapshot.term, vote: None });
+        self.ensure_space([HARD_STATE_BYTES, RESET_BYTES].into_iter())?;
         if let Some(hard_state) = hard_state {
             self.put_hard_state(hard_state)?;
         }
-        self.put_reset(database)?;
+        self.put_reset(snapshot)?;
         self.flush()?;
         Ok(())
     }
@@ -207,7 +207,7 @@ pub struct FreshLog<O: Os> {
 
 impl<O: Os> FreshLog<O> {
     /// Opens the log, or begins it. Everything found is durable on return; a torn write at the end is cut, and an
-    /// install that was cut short is finished. A log that is refused is not changed. `database` is the last entry that
+    /// install that was cut short is finished. A log that is refused is not changed. `snapshot` is the last entry that
     /// the database file covers, or the origin without a file.
     ///
     /// # Errors
@@ -218,9 +218,9 @@ impl<O: Os> FreshLog<O> {
         self,
         identity: Identity,
         options: LogOptions,
-        database: EntryId,
+        snapshot: EntryId,
     ) -> Result<(Log<O>, RecoveredLog), LogError> {
-        Log::recover(self, identity, options, database)
+        Log::recover(self, identity, options, snapshot)
     }
 }
 

@@ -29,7 +29,7 @@ impl<O: Os> Log<O> {
             return Err(LogError::OutOfOrder(format!("the entries do not begin at {from}")));
         }
         self.check_entries(entries)?;
-        self.make_room(entries.iter().map(entry_bytes))?;
+        self.ensure_space(entries.iter().map(entry_bytes))?;
         self.put_entries(entries)
     }
 }

@@ -13,8 +13,8 @@ use crate::testing::{
 use crate::{ReadError, RealOs};
 
 mod compact;
+mod corruption;
 mod crash;
-mod damage;
 
 /// A plain model of what a log must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Model {
         }
     }
 
-    fn of<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Self {
+    fn from_log<O: Os>(log: &Log<O>, recovered: &RecoveredLog) -> Self {
         let entries = all(log, recovered.log_start);
         let metas: Vec<EntryMeta> = entries
             .iter()
@@ -46,7 +46,7 @@ impl Model {
 
 fn reopened(os: &MemOs) -> Model {
     let (log, recovered) = open(os);
-    Model::of(&log, &recovered)
+    Model::from_log(&log, &recovered)
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_new_log_is_empty_and_stays_so() {
     let os = MemOs::new();
     for _ in 0..3 {
         let (log, recovered) = open(&os);
-        assert_eq!(Model::of(&log, &recovered), Model::default());
+        assert_eq!(Model::from_log(&log, &recovered), Model::default());
         assert_eq!(recovered.repaired, None);
         assert_eq!(recovered.next_write, WriteSeq::new(1));
     }
@@ -141,7 +141,7 @@ fn a_write_that_does_not_continue_the_log_changes_nothing() {
 }
 
 #[test]
-fn a_reset_drops_all_and_begins_after_what_the_database_file_covers() {
+fn a_reset_drops_all_entries_and_begins_after_the_snapshot() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, Some(hard_state(4, 9)), entries(1..=50, 4))).unwrap();
@@ -158,7 +158,7 @@ fn a_reset_drops_all_and_begins_after_what_the_database_file_covers() {
 }
 
 #[test]
-fn an_empty_prepared_segment_is_nothing() {
+fn an_empty_prepared_segment_is_ignored() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=2, 1))).unwrap();
@@ -197,7 +197,7 @@ fn segment_file(id: u64) -> PathBuf {
 }
 
 #[test]
-fn rests_of_an_unfinished_preparation_are_removed() {
+fn leftovers_of_an_unfinished_preparation_are_removed() {
     let os = MemOs::new();
     drop(open(&os));
     let rest = dir().join("0000000000000002.log.tmp");
@@ -231,7 +231,7 @@ fn the_reader_bounds_what_it_reads_but_reads_one_entry() {
 }
 
 #[test]
-fn the_reader_does_not_hand_out_what_is_damaged() {
+fn the_reader_does_not_return_corrupt_entries() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, vec![entry(1, 1, b"abcdefgh")])).unwrap();
@@ -274,7 +274,7 @@ fn the_credit_is_kept_whatever_is_written_beside_it() {
 }
 
 #[test]
-fn an_entry_larger_than_the_credit_gets_a_segment_with_room_for_two() {
+fn an_entry_larger_than_the_credit_gets_a_segment_with_space_for_two() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.prepare_next().unwrap();
@@ -336,7 +336,7 @@ fn pitfall_63_a_full_disk_is_an_error_when_a_segment_is_prepared_and_heals() {
     let noop = Entry { kind: EntryKind::NoOp, ..entry(index + 1, 2, b"") };
     log.append_write(&write(1, Some(hard_state(2, 9)), vec![noop])).unwrap();
     let too_large = log.append(&entry(index + 2, 2, &[b'f'; 600]));
-    assert!(matches!(too_large, Err(LogError::NoRoom { .. })));
+    assert!(matches!(too_large, Err(LogError::NoSpace { .. })));
     log.flush().unwrap();
     os.set_free_bytes(1 << 20);
     log.prepare_next().unwrap();
@@ -372,7 +372,7 @@ fn pitfall_91_reading_and_rolling_take_no_file_descriptor() {
 }
 
 #[test]
-fn pitfall_91_only_a_full_disk_is_called_one() {
+fn pitfall_91_other_errors_are_not_reported_as_a_full_disk() {
     for (errno, is_full) in [
         (Errno::NOSPC, true),
         (Errno::DQUOT, true),
@@ -411,7 +411,7 @@ fn with_the_default_sizes_the_largest_command_fits_into_the_credit() {
 }
 
 #[test]
-fn sizes_that_make_no_log_are_refused() {
+fn invalid_segment_sizes_are_refused() {
     for (min, max, reserve) in [
         (8192, 4096, 0),
         (8192, 1 << 31, 0),
@@ -435,7 +435,7 @@ fn the_log_works_on_the_machine_s_own_file_system() {
     let mut seq = 0;
     for round in 1..=3 {
         let (mut log, recovered) = Log::open(RealOs, path, IDENTITY, SMALL, EntryId::ORIGIN).unwrap();
-        assert_eq!(Model::of(&log, &recovered), model);
+        assert_eq!(Model::from_log(&log, &recovered), model);
         assert_eq!(recovered.repaired, None);
         for own in 1..=100 {
             seq += 1;
@@ -462,7 +462,7 @@ fn the_log_works_on_the_machine_s_own_file_system() {
     std::os::unix::fs::FileExt::write_all_at(&handle, b"torn", tail).unwrap();
     let (log, recovered) = Log::open(RealOs, path, IDENTITY, SMALL, EntryId::ORIGIN).unwrap();
     assert_eq!(recovered.repaired, Some(Repair { file, offset: tail, bytes_cut: 4 }));
-    assert_eq!(Model::of(&log, &recovered), model);
+    assert_eq!(Model::from_log(&log, &recovered), model);
     let mode = std::os::unix::fs::PermissionsExt::mode(
         &std::fs::metadata(crate::segment::segment_path(path, 1)).unwrap().permissions(),
     );
@@ -499,7 +499,7 @@ fn the_credit_is_exact_when_nothing_is_kept_back() {
 }
 
 #[test]
-fn readers_beside_the_writer_see_whole_entries_or_are_told_why_not() {
+fn concurrent_readers_get_whole_entries_or_an_error() {
     let temporary = tempfile::tempdir().unwrap();
     let (mut log, _) = Log::open(RealOs, temporary.path(), IDENTITY, SMALL, EntryId::ORIGIN).unwrap();
     let reader = log.reader();

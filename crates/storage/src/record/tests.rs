@@ -52,7 +52,7 @@ proptest! {
     }
 
     #[test]
-    fn pitfall_66_any_bytes_are_judged_without_a_panic(
+    fn pitfall_66_decoding_arbitrary_bytes_never_panics(
         bytes in proptest::collection::vec(any::<u8>(), 0..200),
         offset in any::<u64>(),
         seed in any::<u32>(),

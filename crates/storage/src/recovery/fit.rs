@@ -14,28 +14,28 @@ use lograft_types::EntryId;
 use super::Scan;
 use crate::error::LogError;
 
-/// Fits what was found to the database file. `database` is the last entry that the file covers.
+/// Fits what was found to the database file. `snapshot` is the last entry that the file covers.
 ///
 /// # Errors
 /// [`LogError::Gap`] and [`LogError::Contradiction`].
-pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, database: EntryId) -> Result<(), LogError> {
+pub(super) fn fit<F>(found: &mut Scan<F>, dir: &Path, snapshot: EntryId) -> Result<(), LogError> {
     let state = &found.state;
     let (start, last) = (state.start(), state.last());
-    if database.index < start.index {
+    if snapshot.index < start.index {
         let dir = dir.to_owned();
-        return Err(LogError::Gap { dir, log_start: start.index, database: database.index });
+        return Err(LogError::Gap { dir, log_start: start.index, snapshot: snapshot.index });
     }
-    let ours = state.term_at(database.index);
+    let ours = state.term_at(snapshot.index);
     // If records replaced the entries after a removed one, only the file knows the removed entry's term.
-    let is_unknown = database.index == start.index && ours.is_none();
-    if database.index <= last.index && (is_unknown || ours == Some(database.term)) {
-        begin_after(found, if is_unknown { Some(database) } else { None });
-        found.state.commit(database.index);
+    let is_unknown = snapshot.index == start.index && ours.is_none();
+    if snapshot.index <= last.index && (is_unknown || ours == Some(snapshot.term)) {
+        begin_after(found, if is_unknown { Some(snapshot) } else { None });
+        found.state.commit(snapshot.index);
         return Ok(());
     }
-    if state.committed >= database.index {
-        let log = EntryId::new(ours.unwrap_or_default(), database.index);
-        return Err(LogError::Contradiction { dir: dir.to_owned(), log, database });
+    if state.committed >= snapshot.index {
+        let log = EntryId::new(ours.unwrap_or_default(), snapshot.index);
+        return Err(LogError::Contradiction { dir: dir.to_owned(), log, snapshot });
     }
     found.is_superseded = true;
     found.entries.clear();

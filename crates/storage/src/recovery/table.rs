@@ -38,7 +38,7 @@ pub(super) enum Next {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// Go on in the next segment.
-    GoOn,
+    Advance,
     /// The log ends here.
     End,
     /// The log ends here; start the next segment (again).
@@ -71,7 +71,7 @@ impl Proof {
     }
 }
 
-use Decision::{Cut, End, EndAndRoll, GoOn, Refuse};
+use Decision::{Advance, Cut, End, EndAndRoll, Refuse};
 use Next::{Continues, Elsewhere, Missing, NotStarted};
 use Proof::{Any, Given, NotGiven};
 use Stop::{Broken, Contradiction, SegmentEnd, Zeros};
@@ -86,7 +86,7 @@ const BEHIND_ZEROS: &str = "there are records after the end of the log";
 /// Every combination is in exactly one row.
 pub(super) const STOPS: &[(Stop, Next, Proof, Decision)] = &[
     // A segment that ended properly. Nothing after its end is ever read.
-    (SegmentEnd, Continues, Any, GoOn),
+    (SegmentEnd, Continues, Any, Advance),
     (SegmentEnd, NotStarted, Any, EndAndRoll),
     (SegmentEnd, Missing, Any, Refuse(GONE)),
     (SegmentEnd, Elsewhere, Any, Refuse(APART)),
@@ -132,7 +132,7 @@ pub(super) enum Role {
     /// Prepared and written to, but nothing was durable yet: fill it with zeros.
     Unfinished,
     /// Damaged: refuse to start.
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 const START_LOST: &str = "the start of the segment is damaged: a later record proves that it was durable";
@@ -144,11 +144,11 @@ pub(super) const BEGINS: &[(Begin, bool, Proof, Role)] = &[
     (Begin::Started, true, Any, Role::Part),
     (Begin::Started, false, Any, Role::Part),
     (Begin::Blank, false, NotGiven, Role::Prepared),
-    (Begin::Blank, false, Given, Role::Damaged(START_LOST)),
-    (Begin::Blank, true, Any, Role::Damaged(START_SKIPPED)),
+    (Begin::Blank, false, Given, Role::Corrupt(START_LOST)),
+    (Begin::Blank, true, Any, Role::Corrupt(START_SKIPPED)),
     (Begin::Broken, false, NotGiven, Role::Unfinished),
-    (Begin::Broken, false, Given, Role::Damaged(START_LOST)),
-    (Begin::Broken, true, Any, Role::Damaged(START_SKIPPED)),
+    (Begin::Broken, false, Given, Role::Corrupt(START_LOST)),
+    (Begin::Broken, true, Any, Role::Corrupt(START_SKIPPED)),
 ];
 
 /// What to do where the reading of a started segment ended.

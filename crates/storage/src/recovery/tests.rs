@@ -245,7 +245,7 @@ fn a_broken_start_that_its_own_segment_proves() {
 }
 
 #[test]
-fn a_broken_start_that_nothing_proves_is_filled_with_zeros_and_said() {
+fn a_broken_start_that_nothing_proves_is_zeroed_and_reported() {
     let os = two_segments(b'a');
     let offsets = offsets(&os, 2);
     zero_from(&os, 2, offsets[1]);
@@ -283,7 +283,7 @@ fn a_refusal_changes_nothing() {
 }
 
 #[test]
-fn pitfall_67_what_a_value_says_is_never_taken_for_a_record() {
+fn pitfall_67_a_payload_is_never_mistaken_for_a_record() {
     // A value that holds the bytes of a record of another log, in a torn tail.
     let os = two_segments(b'a');
     let image = load(&os, dir(), 1, Some(IDENTITY)).unwrap();
@@ -306,7 +306,7 @@ fn pitfall_67_what_a_value_says_is_never_taken_for_a_record() {
 }
 
 #[test]
-fn pitfall_66_a_whole_record_with_a_number_that_no_log_reaches_is_damage() {
+fn pitfall_66_a_valid_record_with_an_implausible_term_or_index_is_corrupt() {
     let far = |term, index| (Term::new(term), LogIndex::new(index));
     for (kind, (term, index)) in [
         (RecordKind::Reset, far(1, u64::MAX)),

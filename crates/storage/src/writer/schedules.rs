@@ -30,12 +30,12 @@ struct Model {
     /// For each write, by its number: the place in `states` of the log after it.
     ends: Vec<usize>,
     /// A database file covers the entries up to this one.
-    database: EntryId,
+    snapshot: EntryId,
 }
 
 impl Model {
     fn new() -> Self {
-        Self { states: vec![Vec::new()], ends: vec![0], database: EntryId::ORIGIN }
+        Self { states: vec![Vec::new()], ends: vec![0], snapshot: EntryId::ORIGIN }
     }
 
     fn last(&self) -> &[EntryId] {
@@ -61,7 +61,7 @@ impl Model {
     /// Whether `found` is what compaction may have left of a log.
     fn is_kept_by(&self, ids: &[EntryId], found: &[EntryId]) -> bool {
         let dropped = ids.len() - found.len().min(ids.len());
-        ids.ends_with(found) && dropped as u64 <= self.database.index.get()
+        ids.ends_with(found) && dropped as u64 <= self.snapshot.index.get()
     }
 
     /// The states of the log from this write on.
@@ -78,7 +78,7 @@ impl Model {
 }
 
 /// One life of a log, as its owner sees it.
-struct Life {
+struct Harness {
     os: MemOs,
     thread: LogThread,
     reports: Receiver<LogReport>,
@@ -91,12 +91,12 @@ struct Life {
 }
 
 /// The ids of the log's entries after a power cut now.
-fn after_a_power_cut(os: &MemOs, database: EntryId) -> Vec<EntryId> {
-    let (_, recovered) = open_after(&os.crash(thread_rng().r#gen()), database).expect("the log opens again");
+fn after_a_power_cut(os: &MemOs, snapshot: EntryId) -> Vec<EntryId> {
+    let (_, recovered) = open_after(&os.crash(thread_rng().r#gen()), snapshot).expect("the log opens again");
     recovered.entries.iter().map(|meta| meta.id).collect()
 }
 
-impl Life {
+impl Harness {
     fn begin() -> Self {
         let os = MemOs::new();
         let (log, _) = open(&os);
@@ -115,7 +115,7 @@ impl Life {
             let before = persisted.swap(report.persisted.get(), Ordering::Relaxed);
             assert!(before <= report.persisted.get(), "durable writes stay durable");
             let known = known.lock().expect("no thread panics with the lock held");
-            let found = after_a_power_cut(&disk, known.database);
+            let found = after_a_power_cut(&disk, known.snapshot);
             assert!(known.allows(&found, report.persisted), "{found:?} after {report:?}");
             drop(known);
             // The owner may be gone.
@@ -131,22 +131,22 @@ impl Life {
     }
 
     /// Takes the reports that have come meanwhile.
-    fn look(&mut self) {
+    fn poll_reports(&mut self) {
         while let Ok(report) = self.reports.try_recv() {
             self.latest = report;
         }
     }
 
-    fn handed_in(&self) -> u64 {
+    fn submitted(&self) -> u64 {
         self.sizes.len() as u64 - 1
     }
 
     /// Hands in a write if the credit covers it: entries after the last one, or from an earlier one on in a
     /// later term. The later term is then written with them.
-    fn hand_in(&mut self) {
+    fn submit(&mut self) {
         let mut random = thread_rng();
         let model = self.model.lock().expect("no thread panics with the lock held");
-        let (last, fixed) = (model.last().len() as u64, model.database.index.get().max(1));
+        let (last, fixed) = (model.last().len() as u64, model.snapshot.index.get().max(1));
         drop(model);
         let replaces = last > fixed && self.term < 4 && random.gen_ratio(1, 5);
         let first = if replaces { random.gen_range(fixed + 1..=last) } else { last + 1 };
@@ -161,7 +161,7 @@ impl Life {
             self.term -= u64::from(replaces);
             return;
         }
-        let write = write(self.handed_in() + 1, replaces.then(|| hard_state(self.term, 1)), entries);
+        let write = write(self.submitted() + 1, replaces.then(|| hard_state(self.term, 1)), entries);
         self.model.lock().expect("no thread panics with the lock held").add(&write);
         self.sizes.push(size);
         self.thread.append(write);
@@ -173,10 +173,10 @@ impl Life {
         let settled = model.settled(self.latest.persisted);
         let Some(covered) = settled.len().checked_sub(1) else { return };
         let covered = settled[thread_rng().gen_range(0..=covered)];
-        if covered.index <= model.database.index {
+        if covered.index <= model.snapshot.index {
             return;
         }
-        model.database = covered;
+        model.snapshot = covered;
         drop(model);
         if thread_rng().r#gen() {
             self.thread.commit(covered.index);
@@ -186,7 +186,7 @@ impl Life {
 
     /// Waits until everything is durable, or the log has failed.
     fn settle(&mut self) {
-        while self.latest.persisted.get() < self.handed_in() && self.latest.failed.is_none() {
+        while self.latest.persisted.get() < self.submitted() && self.latest.failed.is_none() {
             self.wait();
         }
     }
@@ -201,15 +201,15 @@ impl Life {
 
     /// Whether a power cut would leave a sync marker as the last record.
     fn ends_in_a_marker(&self) -> bool {
-        let database = self.model.lock().expect("no thread panics with the lock held").database;
-        let records = inspect::records(self.os.crash(1), dir(), crate::testing::IDENTITY, database);
+        let snapshot = self.model.lock().expect("no thread panics with the lock held").snapshot;
+        let records = inspect::records(self.os.crash(1), dir(), crate::testing::IDENTITY, snapshot);
         // The marker may be half written, and so may be the next segment.
         records.filter_map(Result::ok).last().is_some_and(|record| record.kind == RecordKind::SyncMarker)
     }
 
     /// Ends the thread, one way or the other, and drains the reports. The last one becomes the latest.
     fn end(mut self) -> Ended {
-        let handed_in = self.handed_in();
+        let submitted = self.submitted();
         let before = self.os.clone();
         let is_orderly = thread_rng().r#gen();
         if is_orderly {
@@ -223,7 +223,7 @@ impl Life {
         while let Ok(report) = self.reports.recv() {
             self.latest = report;
         }
-        Ended { os: self.os, model: self.model, handed_in, latest: self.latest, is_orderly }
+        Ended { os: self.os, model: self.model, submitted, latest: self.latest, is_orderly }
     }
 }
 
@@ -231,7 +231,7 @@ impl Life {
 struct Ended {
     os: MemOs,
     model: Arc<Mutex<Model>>,
-    handed_in: u64,
+    submitted: u64,
     latest: LogReport,
     /// The log was shut down; otherwise its handle was dropped.
     is_orderly: bool,
@@ -239,20 +239,20 @@ struct Ended {
 
 /// Checks that everything handed in is durable after a shutdown, and that a sync marker proves it. If the handle was
 /// dropped instead, only what was reported must be durable.
-fn all_is_there(Ended { os, model, handed_in, latest, is_orderly }: Ended) {
+fn assert_nothing_lost(Ended { os, model, submitted, latest, is_orderly }: Ended) {
     assert_eq!(latest.failed, None, "a caller that keeps to its credit sees no failure");
     let after = os.crash(1);
     let model = model.lock().expect("no thread panics with the lock held");
-    let found = after_a_power_cut(&after, model.database);
+    let found = after_a_power_cut(&after, model.snapshot);
     if !is_orderly {
         assert!(model.allows(&found, latest.persisted), "{found:?} after {latest:?}");
         return;
     }
-    assert_eq!(latest.persisted.get(), handed_in);
+    assert_eq!(latest.persisted.get(), submitted);
     assert!(model.is_kept_by(model.last(), &found), "{found:?} of {:?}", model.last());
-    let records = inspect::records(after, dir(), crate::testing::IDENTITY, model.database);
+    let records = inspect::records(after, dir(), crate::testing::IDENTITY, model.snapshot);
     let last = records.map(|record| record.expect("whole").kind).last();
-    assert!(handed_in == 0 || last == Some(RecordKind::SyncMarker), "{last:?}");
+    assert!(submitted == 0 || last == Some(RecordKind::SyncMarker), "{last:?}");
 }
 
 /// A read at any time returns whole entries of the log as it once was, or none.
@@ -275,157 +275,157 @@ fn read_somewhere(reader: &LogReader<MemOs>) {
 }
 
 /// A setting from the environment: the number of schedules, or the first seed.
-fn wish(name: &str, default: u64) -> u64 {
+fn env_or(name: &str, default: u64) -> u64 {
     std::env::var(name)
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
 /// Plays a life under many schedules: half of them drawn step by step, half by priorities that change a few
 /// times, which finds bugs that need a few unlikely moments.
-fn explore(name: &str, life: fn()) {
-    let count = usize::try_from(wish("LOGRAFT_SCHEDULES", 4000)).expect("a number of schedules");
-    let seed = wish("LOGRAFT_SCHEDULES_SEED", 1);
+fn explore(name: &str, harness: fn()) {
+    let count = usize::try_from(env_or("LOGRAFT_SCHEDULES", 4000)).expect("a number of schedules");
+    let seed = env_or("LOGRAFT_SCHEDULES_SEED", 1);
     if let Ok(schedule) = std::env::var("LOGRAFT_SCHEDULE") {
-        return shuttle::replay(life, &schedule);
+        return shuttle::replay(harness, &schedule);
     }
-    let played = run(RandomScheduler::new_from_seed(seed, count.div_ceil(2)), life)
-        + run(PctScheduler::new_from_seed(seed, PCT_DEPTH, count / 2), life);
+    let played = run(RandomScheduler::new_from_seed(seed, count.div_ceil(2)), harness)
+        + run(PctScheduler::new_from_seed(seed, PCT_DEPTH, count / 2), harness);
     assert_eq!(played, count);
     println!("schedules of {name}: {played}");
 }
 
-fn run(scheduler: impl Scheduler + 'static, life: fn()) -> usize {
+fn run(scheduler: impl Scheduler + 'static, harness: fn()) -> usize {
     let mut config = Config::new();
     config.max_steps = MaxSteps::FailAfter(MAX_STEPS);
     config.failure_persistence = FailurePersistence::Print;
-    Runner::new(scheduler, config).run(life)
+    Runner::new(scheduler, config).run(harness)
 }
 
 #[test]
 fn what_is_reported_is_durable_and_nothing_is_lost_at_the_end() {
     explore("a log at work", || {
-        let mut life = Life::begin();
+        let mut harness = Harness::begin();
         for _ in 0..thread_rng().gen_range(1..12) {
             match thread_rng().gen_range(0..4) {
-                0 => life.settle(),
-                1 => life.look(),
-                _ => life.hand_in(),
+                0 => harness.settle(),
+                1 => harness.poll_reports(),
+                _ => harness.submit(),
             }
         }
-        all_is_there(life.end());
+        assert_nothing_lost(harness.end());
     });
 }
 
 #[test]
 fn a_log_that_is_idle_again_and_again_ends_in_a_marker_each_time() {
     explore("an idle log", || {
-        let mut life = Life::begin();
+        let mut harness = Harness::begin();
         for _ in 0..thread_rng().gen_range(1..5) {
             for _ in 0..thread_rng().gen_range(1..3) {
-                life.look();
-                life.hand_in();
+                harness.poll_reports();
+                harness.submit();
             }
-            life.idle();
+            harness.idle();
         }
-        all_is_there(life.end());
+        assert_nothing_lost(harness.end());
     });
 }
 
 #[test]
 fn a_reader_beside_the_log_sees_whole_entries_that_follow_each_other() {
     explore("a reader beside it", || {
-        let mut life = Life::begin();
-        let reader = life.reader.clone();
+        let mut harness = Harness::begin();
+        let reader = harness.reader.clone();
         let reading = thread::spawn(move || (0..6).for_each(|_| read_somewhere(&reader)));
         for _ in 0..8 {
-            life.look();
-            life.hand_in();
+            harness.poll_reports();
+            harness.submit();
         }
-        life.settle();
+        harness.settle();
         reading.join().expect("the reader finds nothing wrong");
-        all_is_there(life.end());
+        assert_nothing_lost(harness.end());
     });
 }
 
 #[test]
 fn a_full_disk_heals_without_a_failure() {
     explore("a full disk", || {
-        let mut life = Life::begin();
-        life.os.set_free_bytes(thread_rng().gen_range(0..20_000));
+        let mut harness = Harness::begin();
+        harness.os.set_free_bytes(thread_rng().gen_range(0..20_000));
         for _ in 0..10 {
-            life.look();
-            life.hand_in();
+            harness.poll_reports();
+            harness.submit();
         }
-        life.settle();
-        life.os.set_free_bytes(1 << 20);
-        while life.latest.disk_full {
-            life.wait();
+        harness.settle();
+        harness.os.set_free_bytes(1 << 20);
+        while harness.latest.disk_full {
+            harness.wait();
         }
-        life.hand_in();
-        all_is_there(life.end());
+        harness.submit();
+        assert_nothing_lost(harness.end());
     });
 }
 
 #[test]
-fn a_failed_flush_is_the_last_that_is_heard_of_a_log() {
+fn a_failed_flush_is_the_last_report_of_a_log() {
     explore("a failed flush", || {
-        let mut life = Life::begin();
-        life.os.fail_flush(thread_rng().gen_range(0..8), thread_rng().r#gen());
+        let mut harness = Harness::begin();
+        harness.os.fail_flush(thread_rng().gen_range(0..8), thread_rng().r#gen());
         for _ in 0..8 {
-            life.hand_in();
-            life.look();
+            harness.submit();
+            harness.poll_reports();
         }
-        life.settle();
+        harness.settle();
         // The failing flush may have hit a segment in preparation, which is retried, or there was none.
-        let healed = life.os.heal_flushes();
-        let failed = life.latest.failed.is_some();
-        let Ended { os, model, handed_in, latest, is_orderly: _ } = life.end();
+        let healed = harness.os.heal_flushes();
+        let failed = harness.latest.failed.is_some();
+        let Ended { os, model, submitted, latest, is_orderly: _ } = harness.end();
         assert!(!(healed && failed), "only one flush was to fail");
         let model = model.lock().expect("no thread panics with the lock held");
-        let found = after_a_power_cut(&os, model.database);
+        let found = after_a_power_cut(&os, model.snapshot);
         assert!(model.allows(&found, latest.persisted), "{found:?} after {latest:?}");
-        assert!(latest.failed.is_some() || latest.persisted.get() == handed_in, "{latest:?}");
+        assert!(latest.failed.is_some() || latest.persisted.get() == submitted, "{latest:?}");
     });
 }
 
 #[test]
 fn a_compaction_beside_writes_reads_and_the_end_loses_nothing_that_it_may_not_drop() {
     explore("a compaction", || {
-        let mut life = Life::begin();
-        let reader = life.reader.clone();
+        let mut harness = Harness::begin();
+        let reader = harness.reader.clone();
         let reading = thread::spawn(move || (0..4).for_each(|_| read_somewhere(&reader)));
         for _ in 0..thread_rng().gen_range(1..14) {
             match thread_rng().gen_range(0..6) {
-                0 => life.settle(),
-                1 => life.look(),
-                2 => life.compact(),
-                _ => life.hand_in(),
+                0 => harness.settle(),
+                1 => harness.poll_reports(),
+                2 => harness.compact(),
+                _ => harness.submit(),
             }
         }
         reading.join().expect("the reader finds nothing wrong");
-        all_is_there(life.end());
+        assert_nothing_lost(harness.end());
     });
 }
 
 #[test]
 fn a_compaction_heals_a_full_disk() {
     explore("a compaction of a full disk", || {
-        let mut life = Life::begin();
-        life.os.set_free_bytes(thread_rng().gen_range(30_000..50_000));
+        let mut harness = Harness::begin();
+        harness.os.set_free_bytes(thread_rng().gen_range(30_000..50_000));
         for _ in 0..14 {
-            life.look();
-            life.hand_in();
+            harness.poll_reports();
+            harness.submit();
         }
-        life.settle();
-        life.compact();
-        life.look();
-        life.hand_in();
-        life.os.set_free_bytes(1 << 20);
-        while life.latest.disk_full {
-            life.wait();
+        harness.settle();
+        harness.compact();
+        harness.poll_reports();
+        harness.submit();
+        harness.os.set_free_bytes(1 << 20);
+        while harness.latest.disk_full {
+            harness.wait();
         }
-        life.compact();
-        life.hand_in();
-        all_is_there(life.end());
+        harness.compact();
+        harness.submit();
+        assert_nothing_lost(harness.end());
     });
 }

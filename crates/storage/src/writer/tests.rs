@@ -9,7 +9,7 @@ use crate::testing::{SMALL, dir, entries, entry, hard_state, open, write};
 use crate::{RecordKind, inspect, record_size_bytes};
 
 /// Long enough for any machine; a test that passes never waits this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn spawn(os: &MemOs) -> (LogThread, Receiver<LogReport>) {
     let (reports, received) = mpsc::channel();
@@ -22,7 +22,7 @@ fn spawn(os: &MemOs) -> (LogThread, Receiver<LogReport>) {
 
 fn wait_for(reports: &Receiver<LogReport>, mut wanted: impl FnMut(&LogReport) -> bool) -> LogReport {
     loop {
-        let report = reports.recv_timeout(PATIENCE).expect("a report");
+        let report = reports.recv_timeout(TIMEOUT).expect("a report");
         if wanted(&report) {
             return report;
         }
@@ -116,7 +116,7 @@ fn what_a_halted_node_has_handed_over_is_not_touched_any_more() {
         }
         drop(thread);
         drop(gate);
-        let rest: Vec<_> = std::iter::from_fn(|| reports.recv_timeout(PATIENCE).ok()).collect();
+        let rest: Vec<_> = std::iter::from_fn(|| reports.recv_timeout(TIMEOUT).ok()).collect();
         assert!(rest.is_empty(), "nothing more is reported: {rest:?}");
         let after = os.counts();
         assert_eq!((after.writes, after.flushes), (before.writes, before.flushes));
@@ -156,11 +156,11 @@ fn an_idle_log_ends_in_a_sync_marker() {
     }
     // Dropping the handle ends the thread too: the reports end.
     drop(thread);
-    while reports.recv_timeout(PATIENCE).is_ok() {}
+    while reports.recv_timeout(TIMEOUT).is_ok() {}
 }
 
 #[test]
-fn a_log_without_a_pause_tells_what_is_committed() {
+fn a_busy_log_records_the_commit_index() {
     let os = MemOs::new();
     let (thread, reports) = spawn(&os);
     for seq in 1..=50 {

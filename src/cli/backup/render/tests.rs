@@ -1,19 +1,19 @@
 //! Scripts read these lines and documents.
 
 use super::*;
-use lograft_actor::testing::database_file;
+use lograft_actor::testing::snapshot_file;
 use lograft_server::backup::verify::verify;
 
 #[test]
-fn a_file_is_told_in_each_format_whole_or_damaged() {
+fn an_intact_or_corrupt_file_is_rendered_in_each_format() {
     let dir = tempfile::tempdir().unwrap();
-    let file = database_file(dir.path(), 2, 1);
+    let file = snapshot_file(dir.path(), 2, 1);
     let path = file.path();
     let found = verify(path).unwrap();
-    let words = format!("index 3, revision 3, keys 2, bytes {}, cluster 193", file.size_bytes());
+    let summary = format!("index 3, revision 3, keys 2, bytes {}, cluster 193", file.size_bytes());
     let line = findings(Format::Simple, path, &found);
-    assert_eq!(line, format!("{}: database file, whole: {words}\n", path.display()));
-    assert!(findings(Format::Table, path, &found).contains(&words));
+    assert_eq!(line, format!("{}: database file, whole: {summary}\n", path.display()));
+    assert!(findings(Format::Table, path, &found).contains(&summary));
     let document: Value = serde_json::from_str(&findings(Format::Json, path, &found)).unwrap();
     assert_eq!((&document["whole"], &document["files"][0]["keys"]), (&json!(true), &json!(2)));
     assert_eq!(document["files"][0]["cluster_id"], "193");
@@ -31,7 +31,7 @@ fn a_file_is_told_in_each_format_whole_or_damaged() {
 }
 
 #[test]
-fn a_snapshot_is_told_in_each_format() {
+fn a_snapshot_is_rendered_in_each_format() {
     let answer = v1::SnapshotResponse { header: None, index: 7, keys: 3, size_bytes: 900 };
     assert_eq!(snapshot(Format::Simple, answer), "index 7, keys 3, bytes 900\n");
     let document: Value = serde_json::from_str(&snapshot(Format::Json, answer)).unwrap();

@@ -10,7 +10,7 @@ use crate::cli::command_line::ClusterArgs;
 struct Kept {
     happened: mpsc::Receiver<Event>,
     stop: watch::Sender<Stop>,
-    keeper: tokio::task::JoinHandle<()>,
+    supervisor: tokio::task::JoinHandle<()>,
     _dir: TempDir,
 }
 
@@ -39,9 +39,15 @@ fn keep(script: &str, restart_after: Option<Duration>) -> Kept {
     });
     let (events, happened) = mpsc::channel(64);
     let (stop, stopping) = watch::channel(Stop::No);
-    let keeper =
-        Keeper { plan: Arc::new(plan.unwrap()), node: 0, executable, restart_after, events, stop: stopping };
-    Kept { happened, stop, keeper: tokio::spawn(keeper.run()), _dir: dir }
+    let supervisor = NodeSupervisor {
+        plan: Arc::new(plan.unwrap()),
+        node: 0,
+        executable,
+        restart_after,
+        events,
+        stop: stopping,
+    };
+    Kept { happened, stop, supervisor: tokio::spawn(supervisor.run()), _dir: dir }
 }
 
 impl Kept {
@@ -65,7 +71,7 @@ impl Kept {
 }
 
 #[tokio::test]
-async fn the_pipe_that_tells_a_node_of_its_parent_stays_open() {
+async fn the_stdin_pipe_to_a_node_stays_open() {
     let mut kept = keep("echo ready; exec cat", None);
     let (pid, _) = kept.started().await;
     let log = kept._dir.path().join("n1.log");
@@ -77,8 +83,8 @@ async fn the_pipe_that_tells_a_node_of_its_parent_stays_open() {
     let mine = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
     let held = mine.filter_map(|entry| std::fs::read_link(entry.path()).ok()).any(|link| link == pipe);
     assert!(held, "this process holds the other end");
-    kept.stop.send_replace(Stop::InOrder);
-    kept.keeper.await.unwrap();
+    kept.stop.send_replace(Stop::Graceful);
+    kept.supervisor.await.unwrap();
 }
 
 #[tokio::test]
@@ -92,8 +98,8 @@ async fn a_node_that_is_killed_is_reported_and_started_again() {
     assert!(!by_itself);
     let (second, again) = kept.started().await;
     assert!(again && second != first);
-    kept.stop.send_replace(Stop::InOrder);
-    kept.keeper.await.unwrap();
+    kept.stop.send_replace(Stop::Graceful);
+    kept.supervisor.await.unwrap();
 }
 
 #[tokio::test]
@@ -104,7 +110,7 @@ async fn a_node_that_ends_is_reported_with_its_last_lines_and_stays_down_if_that
     assert_eq!(reason, "ended with exit code 3");
     assert!(by_itself);
     assert_eq!(last_lines, ["one", "two"]);
-    kept.keeper.await.unwrap();
+    kept.supervisor.await.unwrap();
     assert!(kept.happened.recv().await.is_none());
 }
 
@@ -129,8 +135,8 @@ async fn a_node_that_dies_again_and_again_is_started_less_and_less_often() {
         }
     }
     assert_eq!(pauses, [1, 2, 4, 8, 16, 32]);
-    kept.stop.send_replace(Stop::InOrder);
-    kept.keeper.await.unwrap();
+    kept.stop.send_replace(Stop::Graceful);
+    kept.supervisor.await.unwrap();
 }
 
 #[tokio::test]
@@ -147,12 +153,12 @@ async fn pitfall_34_a_node_whose_directory_is_gone_waits_for_it_and_never_starts
     std::fs::rename(&moved, &data_dir).unwrap();
     let (_, again) = kept.started().await;
     assert!(again);
-    kept.stop.send_replace(Stop::InOrder);
-    kept.keeper.await.unwrap();
+    kept.stop.send_replace(Stop::Graceful);
+    kept.supervisor.await.unwrap();
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_stop_in_order_is_killed_at_the_second_request() {
+async fn a_node_that_does_not_stop_gracefully_is_killed_at_the_second_request() {
     // The line comes after the trap is set, so from then on a SIGTERM does nothing.
     let mut kept = keep("trap '' TERM; echo ready; while :; do sleep 1; done", None);
     let (pid, _) = kept.started().await;
@@ -160,17 +166,17 @@ async fn a_node_that_does_not_stop_in_order_is_killed_at_the_second_request() {
     while last_lines(&log, 0) != ["ready"] {
         tokio::task::yield_now().await;
     }
-    kept.stop.send_replace(Stop::InOrder);
+    kept.stop.send_replace(Stop::Graceful);
     tokio::task::yield_now().await;
     let pid = Pid::from_raw(pid.cast_signed()).unwrap();
     assert!(rustix::process::test_kill_process(pid).is_ok());
-    kept.stop.send_replace(Stop::AtOnce);
-    kept.keeper.await.unwrap();
+    kept.stop.send_replace(Stop::Immediate);
+    kept.supervisor.await.unwrap();
     assert!(rustix::process::test_kill_process(pid).is_err(), "it is gone and was waited for");
 }
 
 #[test]
-fn the_reason_of_a_death_is_told_in_words() {
+fn an_exit_status_is_described_readably() {
     // The wait status of the operating system: a signal in the low bits, an exit code above them.
     assert_eq!(describe(ExitStatus::from_raw(9)), "was killed by signal 9 (SIGKILL)");
     assert_eq!(describe(ExitStatus::from_raw(34)), "was killed by signal 34");

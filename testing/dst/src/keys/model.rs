@@ -83,7 +83,7 @@ pub(super) struct History {
 
 impl History {
     /// Plays the calls that have changed something, each of which must have taken the next revision.
-    pub(super) fn of(calls: &[Call]) -> Result<Self, Violation> {
+    pub(super) fn from_calls(calls: &[Call]) -> Result<Self, Violation> {
         let writes = calls.iter().filter_map(|call| Some((call.answer.changed_at()?, call)));
         let mut writes: Vec<_> = writes.collect();
         writes.sort_by_key(|(revision, _)| *revision);
@@ -107,7 +107,7 @@ impl History {
     }
 
     /// Checks that the answer of the call at this position was true between its request and its response.
-    pub(super) fn judge(&self, position: usize, call: &Call) -> Result<(), Violation> {
+    pub(super) fn verify(&self, position: usize, call: &Call) -> Result<(), Violation> {
         let expected = |at| execute(&call.operation, &self.shared_keys_at(at), at).0;
         let possible_writes = self.sent_after.iter().take_while(|answered| **answered <= position).count();
         let mut possible = call.known.revision..=1 + possible_writes as u64;

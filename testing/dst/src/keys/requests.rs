@@ -323,6 +323,6 @@ impl Generator {
             1 => (false, true),
             _ => (false, false),
         };
-        v1::WatchRequest { prev_kv: chance.percent(50), no_net: chance.percent(15), ..watch }
+        v1::WatchRequest { prev_kv: chance.percent(50), no_coalesce: chance.percent(15), ..watch }
     }
 }

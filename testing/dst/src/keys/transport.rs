@@ -160,7 +160,8 @@ fn query(object: &Value) -> String {
 
 /// The first line of an HTTP request for this watch. Its position belongs in a header.
 pub(crate) fn watch_line(watch: &v1::WatchRequest) -> String {
-    let mut object = fields!(watch, key, prefix, start, end, initial, prev_kv, no_set, no_delete, no_net);
+    let mut object =
+        fields!(watch, key, prefix, start, end, initial, prev_kv, no_set, no_delete, no_coalesce);
     object["from"] = json!(watch.from_revision);
     format!("GET /v1/watch?{}", query(&object))
 }

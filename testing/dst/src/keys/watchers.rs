@@ -17,7 +17,7 @@ use super::model::History;
 use super::requests::Generator;
 use super::transport::watch_line;
 use super::{LEASE, Shared, WATCHERS};
-use crate::cluster::{Cluster, DELETIONS_AGE_MS};
+use crate::cluster::{Cluster, TOMBSTONE_AGE_MS};
 use crate::http::{self, key_value};
 use crate::simulation::Task;
 use crate::{Map, Verdict, Violation, locked, require, retry, revision_of, set_request, sleep_ms};
@@ -155,7 +155,7 @@ impl Watcher {
             }
             // Now and then it is away for so long that deletions are forgotten.
             let is_long = self.chance.percent(8) && !locked(&self.seen).has_ended;
-            sleep_ms(self.chance.below(if is_long { 3 * DELETIONS_AGE_MS } else { 200 })).await;
+            sleep_ms(self.chance.below(if is_long { 3 * TOMBSTONE_AGE_MS } else { 200 })).await;
         }
     }
 
@@ -172,9 +172,16 @@ impl Watcher {
     }
 
     /// Takes a response, and sometimes its time. Returns whether that was the end.
-    async fn hear(&mut self, response: v1::WatchResponse) -> bool {
-        let v1::WatchResponse { events, net, restart, position, .. } = &response;
-        tracing::debug!(events = events.len(), net, restart, position, "{} hears", self.transcript.name);
+    async fn receive(&mut self, response: v1::WatchResponse) -> bool {
+        let v1::WatchResponse { events, coalesced, restart, position, .. } = &response;
+        tracing::debug!(
+            events = events.len(),
+            coalesced,
+            restart,
+            position,
+            "{} hears",
+            self.transcript.name
+        );
         let is_last = locked(&self.seen).last.is_some_and(|last| response.complete_revision >= last);
         // A node that has not reached `from_revision` reports no position.
         if !response.position.is_empty()
@@ -196,12 +203,12 @@ impl Watcher {
         for _ in 0..responses {
             match watch.next().await {
                 Ok(response) => {
-                    if self.hear(response).await {
+                    if self.receive(response).await {
                         return true;
                     }
                 }
-                Err(Error::Invalid(_)) if self.transcript.request.no_net => return true,
-                Err(error) => assert!(error.may_pass(), "{error}"),
+                Err(Error::Invalid(_)) if self.transcript.request.no_coalesce => return true,
+                Err(error) => assert!(error.is_transient(), "{error}"),
             }
         }
         false
@@ -212,7 +219,7 @@ impl Watcher {
         let request = self.resumed();
         let last = (!request.position.is_empty()).then(|| format!("last-event-id: {}", request.position));
         let mut stream = http::send(endpoint, &watch_line(&request), last.as_slice(), "").await?;
-        let is_compacted = |error: Value| request.no_net && error["code"] == "OUT_OF_RANGE";
+        let is_compacted = |error: Value| request.no_coalesce && error["code"] == "OUT_OF_RANGE";
         if stream.status != 200 {
             return stream.json().await.map(is_compacted);
         }
@@ -221,7 +228,7 @@ impl Watcher {
             if fields.contains_key("event") {
                 return serde_json::from_str(&fields["data"]).ok().map(is_compacted);
             }
-            if self.hear(of_event(&fields, request.from_revision)).await {
+            if self.receive(parse_sse_event(&fields, request.from_revision)).await {
                 return Some(true);
             }
         }
@@ -230,7 +237,7 @@ impl Watcher {
 }
 
 /// What a Server-Sent Event says. One without an id comes before `from_revision`.
-fn of_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchResponse {
+fn parse_sse_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchResponse {
     let data: Value =
         fields.get("data").map(|data| serde_json::from_str(data).expect("it is JSON")).unwrap_or_default();
     let position = fields.get("id").cloned().unwrap_or_default();
@@ -242,7 +249,7 @@ fn of_event(fields: &BTreeMap<String, String>, from_revision: u64) -> v1::WatchR
     v1::WatchResponse {
         header: None,
         events: data["events"].as_array().into_iter().flatten().map(event).collect(),
-        net: data["net"] == true,
+        coalesced: data["coalesced"] == true,
         restart: data["restart"] == true,
         complete_revision: Position::parse(&position)
             .map_or(from_revision.saturating_sub(1), |position| position.complete.get()),
@@ -263,7 +270,7 @@ impl Transcript {
 
     /// Checks that each change was told once and in order, or else a difference that says so, and that a copy is right whenever
     /// its position says that it is of one revision.
-    pub(super) fn judge(&self, history: &History) -> Result<(), Violation> {
+    pub(super) fn verify(&self, history: &History) -> Result<(), Violation> {
         let Self { name, request, keys, responses } = self;
         let mut known = match request.from_revision {
             0 if request.initial => 0,
@@ -271,13 +278,16 @@ impl Transcript {
             from => from - 1,
         };
         let mut copy = history.keys_at(keys, known);
-        let mut told = Position::default();
+        let mut reported = Position::default();
         let is_wanted =
             |event: &v1::Event| !if event.r#type() == Type::Set { request.no_set } else { request.no_delete };
         for response in responses {
             let (position, complete) = (&response.position, response.complete_revision);
-            if response.net {
-                require!(!request.no_net || !told.is_whole(), "{name} wants no difference: {response:?}");
+            if response.coalesced {
+                require!(
+                    !request.no_coalesce || !reported.is_whole(),
+                    "{name} wants no difference: {response:?}"
+                );
                 require!(
                     response.events.iter().all(is_wanted),
                     "{name} receives filtered events: {response:?}"
@@ -296,9 +306,9 @@ impl Transcript {
             apply(response, &mut copy)
                 .map_err(|key| Violation(format!("{name} is told an older {key} at {position}")))?;
             known = complete;
-            let before = std::mem::replace(&mut told, Position::parse(position).unwrap_or_default());
-            require!(told.newest >= before.newest, "{name} is taken back from {before} to {position}");
-            if told.is_whole() && !request.no_set && !request.no_delete {
+            let before = std::mem::replace(&mut reported, Position::parse(position).unwrap_or_default());
+            require!(reported.newest >= before.newest, "{name} is taken back from {before} to {position}");
+            if reported.is_whole() && !request.no_set && !request.no_delete {
                 let expected = history.keys_at(keys, complete);
                 require!(copy == expected, "{name} has {copy:?} at {position}, and not {expected:?}");
             }

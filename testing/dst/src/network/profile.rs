@@ -41,8 +41,8 @@ impl Path {
     }
 
     pub(super) fn delay(&self, chance: &mut Chance) -> Duration {
-        let most = if chance.percent(1) { self.jitter.max(self.spike) } else { self.jitter };
-        self.latency + most.mul_f64(chance.below(1_000) as f64 / 1_000.0)
+        let max_jitter = if chance.percent(1) { self.jitter.max(self.spike) } else { self.jitter };
+        self.latency + max_jitter.mul_f64(chance.below(1_000) as f64 / 1_000.0)
     }
 }
 

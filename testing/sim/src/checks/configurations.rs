@@ -59,7 +59,7 @@ impl Configurations {
         self.known.get(&holder).expect("every configuration entry was learned when it was written")
     }
 
-    pub(super) fn born(&mut self, node: NodeId, incarnation: u64) {
+    pub(super) fn record_start(&mut self, node: NodeId, incarnation: u64) {
         self.directories.insert(node, incarnation);
     }
 
@@ -81,9 +81,9 @@ impl Configurations {
     }
 
     /// The part of a change that nobody has asked for, if any.
-    fn unasked(&self, before: &Membership, next: &Membership) -> Option<String> {
+    fn unrequested_change(&self, before: &Membership, next: &Membership) -> Option<String> {
         for member in &before.members {
-            let goes = has_place(before, member.id) && !has_place(next, member.id);
+            let goes = is_voter_or_learner(before, member.id) && !is_voter_or_learner(next, member.id);
             let is_asked =
                 self.removals.contains(&member.name) || self.removals.contains(&member.id.to_string());
             if goes && !is_asked {
@@ -106,7 +106,7 @@ impl Configurations {
     }
 
     /// A member that `next` pins to a directory it does not run in, if any.
-    fn untrue_pin<'a>(&self, before: &Membership, next: &'a Membership) -> Option<&'a ConfiguredMember> {
+    fn invalid_pin<'a>(&self, before: &Membership, next: &'a Membership) -> Option<&'a ConfiguredMember> {
         next.members.iter().find(|member| {
             let known = before.member(member.id).map_or(0, |known| known.incarnation);
             let runs_in = self.directories.get(&member.id);
@@ -126,7 +126,7 @@ impl Configurations {
         ensure!(next.index == entry.id.index, "{} holds a membership of index {}", entry.id, next.index);
         let before = self.at(latest);
         ensure!(may_follow(before, &next), "{}: {next:?} may not follow {before:?}", entry.id);
-        if let Some(what) = self.unasked(before, &next) {
+        if let Some(what) = self.unrequested_change(before, &next) {
             return Err(Violation::new(format!("{}: {what}: {next:?} after {before:?}", entry.id)));
         }
         self.known.insert(entry.id, next);
@@ -141,7 +141,7 @@ fn may_follow(before: &Membership, next: &Membership) -> bool {
         let ids = |of: &Membership| of.members.iter().map(|member| member.id).collect::<Vec<_>>();
         ids(before) == ids(next)
     };
-    let has_vote_or_log = |member: &&ConfiguredMember| has_place(next, member.id);
+    let has_vote_or_log = |member: &&ConfiguredMember| is_voter_or_learner(next, member.id);
     match (before.outgoing.is_empty(), next.outgoing.is_empty()) {
         (true, true) => before.index == LogIndex::ZERO && same && same_members(),
         (true, false) => before.index > LogIndex::ZERO && next.outgoing == before.voters,
@@ -151,7 +151,7 @@ fn may_follow(before: &Membership, next: &Membership) -> bool {
 }
 
 /// Whether a node is a voter or a learner. A member that is about to go is neither.
-fn has_place(configuration: &Membership, node: NodeId) -> bool {
+fn is_voter_or_learner(configuration: &Membership, node: NodeId) -> bool {
     configuration.voters.contains(&node) || configuration.learners.contains(&node)
 }
 
@@ -199,8 +199,8 @@ pub(crate) fn is_majority(configuration: &Membership, is_one: impl Fn(NodeId) ->
 impl Checks {
     /// Checks the configuration of an entry that is committed now. A leader that was cut off may write pins that are not
     /// true; they are never committed.
-    pub(super) fn pins_are_true(&self, holder: EntryId) -> Result<(), Violation> {
-        let untrue = self.configurations.untrue_pin(self.configuration(), self.configurations.at(holder));
+    pub(super) fn pins_are_valid(&self, holder: EntryId) -> Result<(), Violation> {
+        let untrue = self.configurations.invalid_pin(self.configuration(), self.configurations.at(holder));
         ensure!(untrue.is_none(), "{holder}: a pin to a directory that is not the member's: {untrue:?}");
         Ok(())
     }
@@ -214,7 +214,7 @@ impl Checks {
     fn final_at(&self, index: LogIndex) -> Option<&Membership> {
         let holder = match index.get().checked_sub(1) {
             None => EntryId::ORIGIN,
-            Some(place) => self.committed.get(usize::try_from(place).ok()?)?.entry.id,
+            Some(pos) => self.committed.get(usize::try_from(pos).ok()?)?.entry.id,
         };
         let membership = self.configurations.known.get(&holder)?;
         membership.outgoing.is_empty().then_some(membership)

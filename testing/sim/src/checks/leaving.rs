@@ -15,7 +15,7 @@ use crate::{Violation, ensure};
 
 /// A sender, and the state that its messages must agree with.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Leaving<'a> {
+pub(crate) struct Outgoing<'a> {
     pub(crate) from: NodeId,
     /// The node's term before the turn in which it sent this.
     pub(crate) term_before: Term,
@@ -32,12 +32,12 @@ pub(crate) struct Named {
 
 impl Checks {
     /// A request leaves a node: its term must be durable there, and so must the vote for itself.
-    pub(crate) fn message_leaves(
+    pub(crate) fn check_message(
         &self,
         message: &PeerMessage,
-        leaving: Leaving<'_>,
+        leaving: Outgoing<'_>,
     ) -> Result<(), Violation> {
-        let Leaving { from, term_before, durable } = leaving;
+        let Outgoing { from, term_before, durable } = leaving;
         let durable = durable.hard_state;
         match message {
             PeerMessage::Vote(vote) if vote.pre_vote => {}
@@ -68,13 +68,13 @@ impl Checks {
     }
 
     /// A response leaves a node: what it promises must be durable there.
-    pub(crate) fn answer_leaves(
+    pub(crate) fn check_answer(
         to: NodeId,
         response: &Response,
         named: Option<&Named>,
-        leaving: Leaving<'_>,
+        leaving: Outgoing<'_>,
     ) -> Result<(), Violation> {
-        let Leaving { term_before, durable: disk, .. } = leaving;
+        let Outgoing { term_before, durable: disk, .. } = leaving;
         let durable = disk.hard_state;
         match response {
             Response::RequestVote(vote) if vote.pre_vote && vote.granted => {}

@@ -5,7 +5,7 @@ use std::time::Instant;
 use clap::Args;
 use lograft_types::marks::Mark;
 
-use super::{Jobs, Outcome, row, say};
+use super::{Jobs, Outcome, print_line, row};
 use crate::images::{self, Counts};
 
 #[derive(Debug, Args)]
@@ -64,7 +64,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
         }
     }
     text += &summary(&counts, u64::from(failure.is_some()));
-    say(&text, if failed { Outcome::Failed } else { Outcome::Passed })
+    print_line(&text, if failed { Outcome::Failed } else { Outcome::Passed })
 }
 
 fn summary(counts: &Counts, lost: u64) -> String {

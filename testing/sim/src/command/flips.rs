@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use clap::Args;
 
-use super::{Jobs, Outcome, row, say};
+use super::{Jobs, Outcome, print_line, row};
 use crate::bits::{self, Flips};
 
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
         Ok(flips) => flips,
         Err(failure) => {
             let text = format!("{failure}\nsummary: bit flips: failed at one\n");
-            return say(&text, Outcome::Failed);
+            return print_line(&text, Outcome::Failed);
         }
     };
     let Flips { bits, detected, harmless, cut, files } = flips;
@@ -50,5 +50,5 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
     text += &format!(
         "summary: bit flips: {bits} bits, {detected} detected, {harmless} harmless, {cut} cut, 0 lost\n"
     );
-    say(&text, Outcome::Passed)
+    print_line(&text, Outcome::Passed)
 }

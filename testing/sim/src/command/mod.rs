@@ -23,13 +23,13 @@ const BAD_ARGUMENTS: u8 = 128;
 #[command(name = "lograft-sim", version, args_conflicts_with_subcommands = true, max_term_width = 110)]
 struct Cli {
     #[command(subcommand)]
-    verb: Option<Verb>,
+    subcommand: Option<SimCommand>,
     #[command(flatten)]
     seeds: seeds::Arguments,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum SimCommand {
     /// Play workloads on the log, and recover from every disk that a power cut could leave after each change
     Crashes(crashes::Arguments),
     /// Write a log, flip every bit of its files one at a time, and recover after each
@@ -67,10 +67,10 @@ pub fn main() -> ExitCode {
     };
     // A panic is reported with its seed like any other failure, and shortening repeats it many times.
     std::panic::set_hook(Box::new(|_| {}));
-    let outcome = match cli.verb {
+    let outcome = match cli.subcommand {
         None => seeds::run(&cli.seeds),
-        Some(Verb::Crashes(arguments)) => crashes::run(&arguments),
-        Some(Verb::Flips(arguments)) => flips::run(&arguments),
+        Some(SimCommand::Crashes(arguments)) => crashes::run(&arguments),
+        Some(SimCommand::Flips(arguments)) => flips::run(&arguments),
     };
     match outcome {
         Outcome::Passed => ExitCode::SUCCESS,
@@ -79,7 +79,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn say(text: &str, outcome: Outcome) -> Outcome {
+fn print_line(text: &str, outcome: Outcome) -> Outcome {
     // The reader may have closed the pipe.
     let _ = std::io::stdout().write_all(text.as_bytes());
     outcome

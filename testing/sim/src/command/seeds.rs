@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use lograft_types::marks::Mark;
 
-use super::{Jobs, Outcome, row, say};
+use super::{Jobs, Outcome, print_line, row};
 use crate::campaign::{self, Failure, Totals};
 use crate::scenario::{Fault, Scenario};
 use crate::trace::Trace;
-use crate::{again, attempt};
+use crate::{attempt, replay};
 
 /// After this many seeds every coverage mark must have been reached, and every fault must have struck. With `--minutes`,
 /// how many there are depends on the machine, so nothing is required.
@@ -56,7 +56,7 @@ fn field_and_value(text: &str) -> Result<(String, String), String> {
 
 impl Arguments {
     fn scenario(&self, seed: u64) -> Result<Scenario, String> {
-        let mut scenario = Scenario::of_seed(seed);
+        let mut scenario = Scenario::from_seed(seed);
         if let Some(nodes) = self.nodes {
             scenario.set("nodes", &nodes.to_string())?;
         }
@@ -86,7 +86,7 @@ impl Arguments {
 #[expect(clippy::disallowed_methods, reason = "how long it takes changes nothing of what happens")]
 pub(super) fn run(arguments: &Arguments) -> Outcome {
     if let Err(error) = arguments.scenario(0) {
-        return say(&format!("{error}\n"), Outcome::BadArguments);
+        return print_line(&format!("{error}\n"), Outcome::BadArguments);
     }
     let started = Instant::now();
     let deadline = arguments.minutes.map(|minutes| started + Duration::from_secs(60 * minutes));
@@ -111,7 +111,7 @@ pub(super) fn run(arguments: &Arguments) -> Outcome {
         }
     }
     text.push_str(&summary(&totals, failed));
-    say(&text, code)
+    print_line(&text, code)
 }
 
 fn summary(totals: &Totals, failed: u64) -> String {
@@ -169,12 +169,12 @@ fn report(failure: Failure, arguments: &Arguments) -> String {
     if again.as_ref().err() != Some(&short.what) {
         let _ = writeln!(text, "replayed, it failed differently: {again:?}");
     }
-    let fields = short.scenario.differences(&Scenario::of_seed(seed));
+    let fields = short.scenario.diff(&Scenario::from_seed(seed));
     let fields: String = fields.iter().map(|field| format!(" --set {field}")).collect();
     let path = arguments.trace.clone().unwrap_or_else(|| format!("lograft-sim-{seed}.trace"));
     let shortened = if arguments.is_replay() { "" } else { "shortened, " };
     let _ = writeln!(text, "{shortened}it fails at step {}: {}", trace.step(), short.what);
-    let command = again::command(&format!("--seed {seed} --seeds 1{fields}"));
+    let command = replay::command(&format!("--seed {seed} --seeds 1{fields}"));
     let _ = writeln!(text, "play it again: {command}");
     let head = format!("seed {seed}{fields}\n{:#?}\n{}\n\n", short.scenario, short.what);
     let lines = trace.lines().fold(head, |text, line| text + line + "\n");

@@ -7,13 +7,13 @@ use lograft_mem_os::{MemOs, PowerCut, SECTORS_IN_PAGE, Unflushed};
 
 use lograft_fuzzing::chance::Chance;
 
-/// Power cuts at this moment that leave different disks: at most `most`, and at least two if two exist.
+/// Power cuts at this moment that leave different disks: at most `limit`, and at least two if two exist.
 ///
 /// The first one loses everything.
-pub(super) fn power_cuts(os: &MemOs, most: usize, chance: &mut Chance) -> Vec<PowerCut> {
+pub(super) fn power_cuts(os: &MemOs, limit: usize, chance: &mut Chance) -> Vec<PowerCut> {
     let unflushed = os.unflushed();
-    let most = most.max(2);
-    if outcomes(&unflushed) <= most as u64 {
+    let limit = limit.max(2);
+    if outcomes(&unflushed) <= limit as u64 {
         return every(&unflushed);
     }
     let mut tried = BTreeSet::new();
@@ -28,8 +28,8 @@ pub(super) fn power_cuts(os: &MemOs, most: usize, chance: &mut Chance) -> Vec<Po
     try_out(PowerCut::lose_all(&unflushed));
     try_out(PowerCut::lose_nothing(&unflushed));
     // Some cuts are drawn twice, so the loop must end even if not all were found.
-    for _ in 0..8 * most {
-        if try_out(any(&unflushed, chance)) >= most {
+    for _ in 0..8 * limit {
+        if try_out(any(&unflushed, chance)) >= limit {
             break;
         }
     }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn of_many_outcomes_different_ones_are_tried_and_the_extremes_among_them() {
+    fn many_outcomes_are_sampled_without_repeats_including_the_extremes() {
         let os = disk(&[8, 8, 3]);
         let cuts = power_cuts(&os, 20, &mut Chance::new(1, 1));
         assert_eq!(cuts.len(), 20);

@@ -18,7 +18,7 @@ use lograft_fuzzing::chance::Chance;
 /// The owner of the logs.
 pub(super) const IDENTITY: Identity = Identity { cluster: ClusterId::new(11), node: NodeId::new(2) };
 /// No recovery flushes more often than this: it flushes two or three times per file, and the logs are short.
-const MOST_FLUSHES: u64 = 40;
+const MAX_FLUSHES: u64 = 40;
 
 /// The directory of the log.
 pub(super) fn dir() -> &'static Path {
@@ -40,7 +40,7 @@ pub(super) struct Explorer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     /// What the newest database file covers.
-    pub(super) database: EntryId,
+    pub(super) snapshot: EntryId,
     pub(super) image: Image,
 }
 
@@ -95,8 +95,8 @@ impl Explorer {
         // are followed up more often.
         let is_delicate = recovered.repaired.is_some() || origin == Origin::Kill;
         match self.chance.below(if is_delicate { 2 } else { 4 }) {
-            0 => self.finds_it_again(&image, &found, ledger)?,
-            1 => self.goes_on(log, &recovered, &image, &found, ledger)?,
+            0 => self.check_recovery_is_stable(&image, &found, ledger)?,
+            1 => self.check_accepts_writes(log, &recovered, &image, &found, ledger)?,
             _ => {}
         }
         if self.chance.percent(25) {
@@ -126,54 +126,59 @@ impl Explorer {
         ledger: &Ledger,
     ) -> Result<(Log<MemOs>, RecoveredLog, Found), Violation> {
         self.counts.recoveries += 1;
-        let (database, refused) = files::newest(os, dir(), IDENTITY.cluster)?;
+        let (snapshot, refused) = files::newest(os, dir(), IDENTITY.cluster)?;
         ensure!(refused.is_empty(), "a database file is refused: {refused:?}");
         ensure!(
-            ledger.may_find(database),
-            "the newest database file is that of {database}, not of {}",
-            ledger.database()
+            ledger.may_find(snapshot),
+            "the newest database file is that of {snapshot}, not of {}",
+            ledger.snapshot()
         );
-        let (log, recovered) = self.open_log(os, database)?;
+        let (log, recovered) = self.open_log(os, snapshot)?;
         self.counts.torn += u64::from(recovered.repaired.is_some());
-        let image = ledger.judge_after(database, &log, &recovered)?;
-        Ok((log, recovered, Found { database, image }))
+        let image = ledger.verify_with_snapshot(snapshot, &log, &recovered)?;
+        Ok((log, recovered, Found { snapshot, image }))
     }
 
-    fn open_log(&self, os: &MemOs, database: EntryId) -> Result<(Log<MemOs>, RecoveredLog), Violation> {
-        Log::open(os.clone(), dir(), IDENTITY, self.options, database)
+    fn open_log(&self, os: &MemOs, snapshot: EntryId) -> Result<(Log<MemOs>, RecoveredLog), Violation> {
+        Log::open(os.clone(), dir(), IDENTITY, self.options, snapshot)
             .map_err(|error| Violation::new(format!("the log does not open: {error}")))
     }
 
     /// Damages the newest database file. The one before it and the log must lead to the same state.
     fn older_file_does(&mut self, before: &MemOs, found: &Found, ledger: &Ledger) -> Result<(), Violation> {
-        let Some(older) = ledger.older_database().filter(|_| found.database == ledger.database()) else {
+        let Some(older) = ledger.older_snapshot().filter(|_| found.snapshot == ledger.snapshot()) else {
             return Ok(());
         };
         self.counts.recoveries += 1;
         let os = before.kill();
-        let path = files::path(dir(), found.database);
+        let path = files::path(dir(), found.snapshot);
         let bytes = os.contents(&path).map_or(0, |bytes| bytes.len());
         os.flip_bit(&path, 8 * self.chance.index(bytes) as u64);
-        let (database, refused) = files::newest(&os, dir(), IDENTITY.cluster)?;
+        let (snapshot, refused) = files::newest(&os, dir(), IDENTITY.cluster)?;
         ensure!(refused.len() == 1, "of one damaged file, {} are refused", refused.len());
-        ensure!(database == older, "found the file of {database}, not the older one of {older}");
-        let (log, recovered) = self.open_log(&os, database)?;
-        let image = Image::of(&log, &recovered)?;
+        ensure!(snapshot == older, "found the file of {snapshot}, not the older one of {older}");
+        let (log, recovered) = self.open_log(&os, snapshot)?;
+        let image = Image::from_log(&log, &recovered)?;
         ensure!(
             image.is_kept_by(&found.image),
             "recovered {}, with the newest file {}",
-            image.in_short(),
-            found.image.in_short()
+            image.brief(),
+            found.image.brief()
         );
         Ok(())
     }
 
     /// Checks that what recovery reported is durable and in order.
-    fn finds_it_again(&mut self, os: &MemOs, found: &Found, ledger: &Ledger) -> Result<(), Violation> {
+    fn check_recovery_is_stable(
+        &mut self,
+        os: &MemOs,
+        found: &Found,
+        ledger: &Ledger,
+    ) -> Result<(), Violation> {
         let after = lose_all(os);
         let (_, recovered, again) =
             self.open(&after, ledger).map_err(|violation| at("the second time", violation))?;
-        ensure!(again == *found, "recovered {}, the second time {}", found.in_short(), again.in_short());
+        ensure!(again == *found, "recovered {}, the second time {}", found.brief(), again.brief());
         ensure!(
             recovered.repaired.is_none(),
             "the tail that was cut is there again: {:?}",
@@ -183,7 +188,7 @@ impl Explorer {
     }
 
     /// Checks that the log accepts writes after what was recovered, and keeps them.
-    fn goes_on(
+    fn check_accepts_writes(
         &mut self,
         mut log: Log<MemOs>,
         recovered: &RecoveredLog,
@@ -194,7 +199,7 @@ impl Explorer {
         os.set_free_bytes(u64::MAX);
         let mut ledger = before.clone();
         ledger.recovered(found.image.clone());
-        ledger.believed(found.database, recovered.log_start.index);
+        ledger.record_recovery(found.snapshot, recovered.log_start.index);
         let write = self.write_behind(&found.image, recovered.next_write);
         ledger.append(&write);
         let flushed = log.append_write(&write).and_then(|()| log.flush());
@@ -240,7 +245,7 @@ impl Explorer {
         for cut in power_cuts(&change.after, 3, &mut self.chance) {
             self.counts.second_crashes += 1;
             let os = change.after.cut_power(&cut);
-            self.comes_to(&os, ledger, expected).map_err(|violation| {
+            self.check_recovers_to(&os, ledger, expected).map_err(|violation| {
                 at(&format!("power is cut: {}", change.after.describe(&cut)), violation)
             })?;
         }
@@ -256,12 +261,12 @@ impl Explorer {
         expected: Option<&Found>,
     ) -> Result<(), Violation> {
         let os = before.kill();
-        let fails_after = self.chance.below(MOST_FLUSHES).min(self.chance.below(MOST_FLUSHES));
+        let fails_after = self.chance.below(MAX_FLUSHES).min(self.chance.below(MAX_FLUSHES));
         os.fail_flush(fails_after, self.chance.seed());
         self.counts.second_crashes += 1;
         self.counts.recoveries += 1;
-        let (database, _) = files::newest(&os, dir(), IDENTITY.cluster)?;
-        let opened = Log::open(os.clone(), dir(), IDENTITY, self.options, database);
+        let (snapshot, _) = files::newest(&os, dir(), IDENTITY.cluster)?;
+        let opened = Log::open(os.clone(), dir(), IDENTITY, self.options, snapshot);
         let failed = !os.heal_flushes();
         ensure!(
             opened.is_err() == failed,
@@ -270,18 +275,23 @@ impl Explorer {
             opened.err(),
         );
         let after = if self.chance.percent(50) { os.kill() } else { os.crash(self.chance.seed()) };
-        self.comes_to(&after, ledger, expected)
+        self.check_recovers_to(&after, ledger, expected)
             .map_err(|violation| at(&format!("flush {fails_after} of a recovery fails"), violation))
     }
 
-    fn comes_to(&mut self, os: &MemOs, ledger: &Ledger, expected: Option<&Found>) -> Result<(), Violation> {
+    fn check_recovers_to(
+        &mut self,
+        os: &MemOs,
+        ledger: &Ledger,
+        expected: Option<&Found>,
+    ) -> Result<(), Violation> {
         let (_, _, found) = self.open(os, ledger)?;
         if let Some(expected) = expected {
             ensure!(
                 found == *expected,
                 "recovered {}, without the second crash {}",
-                found.in_short(),
-                expected.in_short()
+                found.brief(),
+                expected.brief()
             );
         }
         Ok(())
@@ -289,8 +299,8 @@ impl Explorer {
 }
 
 impl Found {
-    fn in_short(&self) -> String {
-        format!("{} after the database file of {}", self.image.in_short(), self.database)
+    fn brief(&self) -> String {
+        format!("{} after the database file of {}", self.image.brief(), self.snapshot)
     }
 }
 
@@ -300,8 +310,8 @@ fn lose_all(os: &MemOs) -> MemOs {
 }
 
 /// Adds the place to a violation.
-fn at(place: &str, violation: Violation) -> Violation {
-    Violation::new(format!("{place}: {violation}"))
+fn at(location: &str, violation: Violation) -> Violation {
+    Violation::new(format!("{location}: {violation}"))
 }
 
 /// A term that nobody has used yet.

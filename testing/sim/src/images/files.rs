@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use lograft_mem_os::MemOs;
-use lograft_storage::database::{
-    self, DatabaseError, DatabaseFile, DatabaseHeader, DatabaseWriter, Lines, Progress, SnapshotId,
+use lograft_storage::snapshot::{
+    self, Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
 };
 use lograft_types::{ClusterId, EntryId, Identity, Member, Membership, Revision};
 
@@ -21,10 +21,10 @@ fn line(last: EntryId, key: u64) -> String {
     )
 }
 
-fn header(identity: Identity, last: EntryId) -> DatabaseHeader {
+fn header(identity: Identity, last: EntryId) -> SnapshotHeader {
     let peer_urls = vec!["http://n1:2380".to_owned()];
     let member = Member { id: identity.node, name: "n1".to_owned(), peer_urls };
-    DatabaseHeader {
+    SnapshotHeader {
         cluster: identity.cluster,
         last,
         revision: Revision::new(last.index.get() + 1),
@@ -35,7 +35,7 @@ fn header(identity: Identity, last: EntryId) -> DatabaseHeader {
 }
 
 /// A writer of the file that covers the entries up to this one. It gets two lines at a time.
-pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> DatabaseWriter<MemOs> {
+pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> SnapshotWriter<MemOs> {
     let mut given = 0;
     let lines: Lines = Box::new(move |out| {
         let count = 2.min(keys(last) - given);
@@ -44,11 +44,11 @@ pub(crate) fn writer(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) 
         Ok(())
     });
     // These lines are no store's. What was written is compared when a start reads it.
-    DatabaseWriter::new(os.clone(), dir, header(identity, last), lines, Box::new(|_, _| Ok(())))
+    SnapshotWriter::new(os.clone(), dir, header(identity, last), lines, Box::new(|_, _| Ok(())))
 }
 
 /// Writes a file on a disk that works.
-pub(crate) fn write(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> DatabaseFile<MemOs> {
+pub(crate) fn write(os: &MemOs, dir: &Path, identity: Identity, last: EntryId) -> SnapshotFile<MemOs> {
     let mut writer = writer(os, dir, identity, last);
     loop {
         match writer.step().expect("the disk works") {
@@ -67,7 +67,7 @@ pub(crate) fn sent(identity: Identity, last: EntryId) -> (SnapshotId, Vec<u8>) {
 
 /// The path of the file that covers the entries up to this one.
 pub(crate) fn path(dir: &Path, last: EntryId) -> PathBuf {
-    database::database_path(dir, last.index)
+    snapshot::snapshot_path(dir, last.index)
 }
 
 /// Does what a start does before it opens the log. Returns the last entry that the newest valid file covers (the origin
@@ -76,16 +76,16 @@ pub(crate) fn newest(
     os: &MemOs,
     dir: &Path,
     cluster: ClusterId,
-) -> Result<(EntryId, Vec<DatabaseError>), Violation> {
-    let failed = |error: DatabaseError| Violation::new(format!("the database files do not open: {error}"));
-    database::remove_leftovers(os, dir).map_err(failed)?;
-    let load = |file: &DatabaseFile<MemOs>| {
+) -> Result<(EntryId, Vec<SnapshotError>), Violation> {
+    let failed = |error: SnapshotError| Violation::new(format!("the database files do not open: {error}"));
+    snapshot::remove_leftovers(os, dir).map_err(failed)?;
+    let load = |file: &SnapshotFile<MemOs>| {
         (0..file.blocks()).try_fold(Vec::new(), |mut lines, block| {
             lines.extend(file.read_block(block)?.lines);
             Ok(lines)
         })
     };
-    let newest = database::open_newest(os, dir, cluster, load).map_err(failed)?;
+    let newest = snapshot::open_newest(os, dir, cluster, load).map_err(failed)?;
     let Some((file, found)) = newest.found else { return Ok((EntryId::ORIGIN, newest.refused)) };
     let last = file.header().last;
     let expected: String = (0..keys(last)).map(|key| line(last, key)).collect();

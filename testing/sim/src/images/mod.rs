@@ -32,7 +32,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 
 use super::jobs::in_order;
-use super::{again, attempt_to};
+use super::{attempt_to, replay};
 use lograft_types::marks::Mark;
 use workload::Workload;
 
@@ -77,7 +77,7 @@ impl fmt::Display for Failure {
         writeln!(f, "workload {} failed: {}", self.seed, self.what)?;
         writeln!(f, "it had done:")?;
         self.steps.iter().try_for_each(|step| writeln!(f, "  {step}"))?;
-        let again = again::command(&format!("crashes --seed {} --recoveries 1", self.seed));
+        let again = replay::command(&format!("crashes --seed {} --recoveries 1", self.seed));
         write!(f, "play it again: {again}")
     }
 }
@@ -112,7 +112,7 @@ pub fn run(first: u64, recoveries: u64, jobs: usize) -> (Counts, Option<Failure>
     let mut failure = None;
     in_order(
         jobs,
-        |place| play(first + place),
+        |pos| play(first + pos),
         |_, (more, failed)| {
             counts.add(&more);
             failure = failed;
@@ -131,7 +131,7 @@ pub fn play(seed: u64) -> (Counts, Option<Failure>) {
     lograft_types::marks::take();
     let mut workload = Workload::new(seed);
     let failed = attempt_to(|| workload.play()).err();
-    let (mut counts, steps) = workload.into_account();
+    let (mut counts, steps) = workload.into_report();
     counts.marks = lograft_types::marks::take();
     (counts, failed.map(|what| Failure { seed, what, steps }))
 }

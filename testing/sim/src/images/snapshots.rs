@@ -1,7 +1,7 @@
 //! What a workload does with database files.
 
 use lograft_mem_os::MemOs;
-use lograft_storage::database::{self, DatabaseFile, DatabaseReceiver, DatabaseWriter, Progress};
+use lograft_storage::snapshot::{self, Progress, SnapshotFile, SnapshotReceiver, SnapshotWriter};
 use lograft_storage::{Log, LogError};
 use lograft_types::{EntryId, HardState, LogIndex, LogWrite, Term};
 
@@ -13,12 +13,12 @@ use crate::{Violation, ensure};
 /// A database file that is being written.
 #[derive(Debug)]
 pub(super) struct Writing {
-    writer: DatabaseWriter<MemOs>,
+    writer: SnapshotWriter<MemOs>,
     last: EntryId,
 }
 
 /// A completely received file, and its receiver.
-type Received = (DatabaseReceiver<MemOs>, DatabaseFile<MemOs>);
+type Received = (SnapshotReceiver<MemOs>, SnapshotFile<MemOs>);
 
 impl Workload {
     /// Prepares the directory as a restore leaves it: a database file and no log.
@@ -31,28 +31,28 @@ impl Workload {
     }
 
     /// Continues the database file that is being written, or begins one.
-    pub(super) fn write_database(&mut self) -> Result<(), Violation> {
+    pub(super) fn write_snapshot(&mut self) -> Result<(), Violation> {
         if self.writing.is_none() {
-            self.begin_database()?;
+            self.begin_snapshot()?;
         }
         for _ in 0..self.chance.between(1, 24) {
             let Some(writing) = self.writing.take() else { break };
-            self.step_database(writing)?;
+            self.step_snapshot(writing)?;
         }
         Ok(())
     }
 
     /// Begins a database file that covers part of the durable log.
-    fn begin_database(&mut self) -> Result<(), Violation> {
+    fn begin_snapshot(&mut self) -> Result<(), Violation> {
         self.flush("flush before a database file", Log::flush)?;
         let durable = self.ledger.durable();
-        let fixed = self.ledger.committed().max(durable.log_start().index).max(self.ledger.database().index);
+        let fixed = self.ledger.committed().max(durable.log_start().index).max(self.ledger.snapshot().index);
         let Some(above) = durable.last_index().distance_from(fixed) else { return Ok(()) };
         // Mostly near the end, so that a compaction leaves little.
         let back = self.chance.below(above + 1).min(self.chance.below(above + 1));
         let index = LogIndex::new(fixed.get() + above - back);
         let last = self.ledger.durable().entry(index).map(|entry| entry.id);
-        let Some(last) = last.filter(|last| last.index > self.ledger.database().index) else { return Ok(()) };
+        let Some(last) = last.filter(|last| last.index > self.ledger.snapshot().index) else { return Ok(()) };
         self.note(format!("a database file up to {last}"));
         self.branches.retain(|branch| branch.behind.index >= index);
         self.ledger.commit(index);
@@ -62,7 +62,7 @@ impl Workload {
         Ok(())
     }
 
-    fn step_database(&mut self, mut writing: Writing) -> Result<(), Violation> {
+    fn step_snapshot(&mut self, mut writing: Writing) -> Result<(), Violation> {
         let before = self.ledger.clone();
         match writing.writer.step() {
             Ok(Progress::More { .. }) => {
@@ -87,9 +87,9 @@ impl Workload {
     /// Removes all database files but two.
     fn prune(&mut self) -> Result<(), Violation> {
         self.note("prune");
-        let kept = [Some(self.ledger.database()), self.ledger.older_database()];
+        let kept = [Some(self.ledger.snapshot()), self.ledger.older_snapshot()];
         let kept: Vec<LogIndex> = kept.into_iter().flatten().map(|last| last.index).collect();
-        database::prune(&self.os, dir(), &kept)
+        snapshot::prune(&self.os, dir(), &kept)
             .map_err(|error| Violation::new(format!("old database files are not removed: {error}")))?;
         let ledger = self.ledger.clone();
         self.explore(&ledger, true)
@@ -112,10 +112,10 @@ impl Workload {
             return self.compact();
         }
         if self.writing.is_none() {
-            self.begin_database()?;
+            self.begin_snapshot()?;
         }
         while let Some(writing) = self.writing.take() {
-            self.step_database(writing)?;
+            self.step_snapshot(writing)?;
         }
         self.compact()
     }
@@ -125,7 +125,7 @@ impl Workload {
         if self.chance.percent(70) {
             self.flush("flush before a compaction", Log::flush)?;
         }
-        let reach = self.ledger.older_database().unwrap_or(self.ledger.database());
+        let reach = self.ledger.older_snapshot().unwrap_or(self.ledger.snapshot());
         let tail = self.chance.pick(&[0, 0, 1, 2]).min(reach.index.get());
         let through = LogIndex::new(reach.index.get() - tail);
         self.note(format!("compact through {through}"));
@@ -142,10 +142,10 @@ impl Workload {
     /// Receives and installs a database file. The log stays if it has the file's last entry; otherwise it is reset.
     pub(super) fn install(&mut self) -> Result<(), Violation> {
         let written = self.ledger.written();
-        let (term, fixed) = (next_term(written), self.ledger.committed().max(self.ledger.database().index));
+        let (term, fixed) = (next_term(written), self.ledger.committed().max(self.ledger.snapshot().index));
         let above = written.last_index().distance_from(fixed).unwrap_or(0);
         let known = written.entry(fixed.plus(self.chance.below(above + 1))).map(|entry| entry.id);
-        let known = known.filter(|known| known.index > self.ledger.database().index);
+        let known = known.filter(|known| known.index > self.ledger.snapshot().index);
         let known = known.filter(|_| self.chance.percent(40));
         let beyond = EntryId::new(term, written.last_index().plus(self.chance.between(1, 20)));
         let last = known.unwrap_or(beyond);
@@ -178,7 +178,7 @@ impl Workload {
     /// Receives a complete file; `None` if that fails or ends early.
     fn receive(&mut self, last: EntryId) -> Result<Option<Received>, Violation> {
         let (id, bytes) = files::sent(IDENTITY, last);
-        let begun = DatabaseReceiver::begin(self.os.clone(), dir(), id, bytes.len() as u64);
+        let begun = SnapshotReceiver::begin(self.os.clone(), dir(), id, bytes.len() as u64);
         let Ok(mut receiver) = begun else { return Ok(None) };
         let ledger = self.ledger.clone();
         for chunk in bytes.chunks(300) {
@@ -217,7 +217,7 @@ impl Workload {
                 self.explore(&ledger, false)
             }
             // Without room for this record the node ends, and its next start finishes the install.
-            Err(LogError::NoRoom { .. }) => {
+            Err(LogError::NoSpace { .. }) => {
                 self.ledger.withdraw();
                 self.end(End::Kill)
             }

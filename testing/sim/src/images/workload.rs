@@ -14,9 +14,9 @@ use crate::{Violation, ensure};
 use lograft_fuzzing::chance::Chance;
 
 /// The number of replaced suffixes that are remembered, so that they can come back.
-const MOST_BRANCHES: usize = 4;
+const MAX_BRANCHES: usize = 4;
 /// The largest payload: an entry must fit into the smallest segment beside the reserve.
-const MOST_PAYLOAD_BYTES: u64 = 3_000;
+const MAX_PAYLOAD_BYTES: u64 = 3_000;
 
 #[derive(Debug)]
 pub(super) struct Workload {
@@ -75,7 +75,7 @@ impl Workload {
     }
 
     /// What was tried, and what was done to the log.
-    pub(super) fn into_account(self) -> (Counts, Vec<String>) {
+    pub(super) fn into_report(self) -> (Counts, Vec<String>) {
         let steps = self.steps.len() as u64;
         (Counts { workloads: 1, steps, ..self.explorer.counts }, self.steps)
     }
@@ -106,12 +106,12 @@ impl Workload {
             70..76 => self.flush("mark", |log| log.write_sync_marker().and_then(|()| log.flush()))?,
             76..84 => self.prepare()?,
             84..86 => self.install()?,
-            86..89 => self.change_room(),
+            86..89 => self.change_free_space(),
             89..91 => self.arrange_failure(),
             91..93 => self.end(End::Stop)?,
             93..96 => self.end(End::Kill)?,
             96..100 => self.end(End::PowerCut)?,
-            100..110 => self.write_database()?,
+            100..110 => self.write_snapshot()?,
             110..118 => self.fill()?,
             _ => self.compact()?,
         }
@@ -132,12 +132,12 @@ impl Workload {
         let mut changes = self.os.take_recorded();
         let last = changes.pop();
         for change in &changes {
-            self.follow_tail(change.written().map(|(_, places)| places.end));
+            self.follow_tail(change.written().map(|(_, ranges)| ranges.end));
             self.explorer.explore_behind(change, before)?;
         }
         match &last {
             Some(change) => {
-                self.follow_tail(change.written().map(|(_, places)| places.end));
+                self.follow_tail(change.written().map(|(_, ranges)| ranges.end));
                 self.explorer.explore_behind(change, &self.ledger)
             }
             // The disk did not change, so it must already keep the new promise.
@@ -156,13 +156,13 @@ impl Workload {
         self.explorer.counts.restarts += 1;
         let (mut log, recovered, found) = self.explorer.open(&self.os, &self.ledger)?;
         let before = self.ledger.clone();
-        self.ledger.believed(found.database, recovered.log_start.index);
+        self.ledger.record_recovery(found.snapshot, recovered.log_start.index);
         if is_killed && !self.flush_fails {
             ensure!(
                 self.ledger.is_all_kept_by(&found.image),
                 "after a kill {} of {}",
-                found.image.in_short(),
-                self.ledger.written().in_short()
+                found.image.brief(),
+                self.ledger.written().brief()
             );
         }
         self.ledger.recovered(found.image);
@@ -211,7 +211,7 @@ impl Workload {
                 self.explore(&ledger, false)?;
                 self.check_readable()
             }
-            Err(LogError::NoRoom { .. }) => {
+            Err(LogError::NoSpace { .. }) => {
                 self.note("no credit");
                 ensure!(!is_promised, "{bytes} bytes of commands were refused, but {credit} were promised");
                 let written_before = self.os.take_recorded();
@@ -270,7 +270,7 @@ impl Workload {
         self.explore(&ledger, false)
     }
 
-    fn change_room(&mut self) {
+    fn change_free_space(&mut self) {
         let free = self.chance.pick(&[0, 0, 20 << 10, u64::MAX]);
         self.note(format!("{free} bytes of space"));
         self.os.set_free_bytes(free);
@@ -286,7 +286,7 @@ impl Workload {
     /// The reader returns what was written, durable or not.
     fn check_readable(&mut self) -> Result<(), Violation> {
         let written = self.ledger.written().clone();
-        let covered = self.ledger.database().index.distance_from(written.log_start().index).unwrap_or(0);
+        let covered = self.ledger.snapshot().index.distance_from(written.log_start().index).unwrap_or(0);
         let covered = usize::try_from(covered).expect("logs are short").min(written.entries().len());
         let needed = &written.entries()[covered..];
         let Some(first) = needed.first() else { return Ok(()) };
@@ -352,7 +352,7 @@ impl Workload {
         let committed = self.ledger.committed();
         let fits = |branch: &Branch| branch.behind.index >= committed && image.holds(branch.behind);
         let fitting = self.branches.iter().position(fits);
-        let Some(branch) = fitting.map(|place| self.branches.swap_remove(place)) else {
+        let Some(branch) = fitting.map(|pos| self.branches.swap_remove(pos)) else {
             return self.more_entries(image);
         };
         let hard_state = self.another_term(image);
@@ -380,7 +380,7 @@ impl Workload {
         if !replaced.is_empty() {
             self.branches.push(Branch { behind, entries: replaced });
         }
-        if self.branches.len() > MOST_BRANCHES {
+        if self.branches.len() > MAX_BRANCHES {
             self.branches.remove(0);
         }
     }
@@ -389,7 +389,7 @@ impl Workload {
         let count = self.chance.pick(&[1, 1, 1, 2, 3, 6]);
         let mut tail = self.tail;
         (1..=count)
-            .map(|place| {
+            .map(|pos| {
                 let kind = self.chance.pick(&[
                     EntryKind::NoOp,
                     EntryKind::Normal,
@@ -398,15 +398,15 @@ impl Workload {
                 ]);
                 let payload = if kind == EntryKind::NoOp { Vec::new() } else { self.payload(tail) };
                 tail += record_size_bytes(payload.len());
-                Entry { id: EntryId::new(term, last.plus(place)), kind, payload: payload.into() }
+                Entry { id: EntryId::new(term, last.plus(pos)), kind, payload: payload.into() }
             })
             .collect()
     }
 
     /// A payload for a record that is expected to start at `tail`.
     fn payload(&mut self, tail: u64) -> Vec<u8> {
-        let most = self.chance.pick(&[16, 100, 100, 400, 900, MOST_PAYLOAD_BYTES]);
-        let mut length = self.chance.below(most + 1);
+        let max_len = self.chance.pick(&[16, 100, 100, 400, 900, MAX_PAYLOAD_BYTES]);
+        let mut length = self.chance.below(max_len + 1);
         if self.chance.percent(25) {
             // The record ends at a sector boundary, so that the next one can survive without it.
             let end = (tail + record_size_bytes(0) + length).next_multiple_of(512);

@@ -30,10 +30,10 @@ numbers!(
     nodes,
     spare_machines,
     promote_after_ms,
-    deletions_age_ms,
+    tombstone_retention_ms,
     window_bytes,
-    news_bytes,
-    news_ahead,
+    batch_bytes,
+    batches_ahead,
     duration_us,
     fault_gap_us,
     downtime_us,
@@ -94,7 +94,7 @@ impl Scenario {
     }
 
     /// The overrides that turn `other` into this scenario: `field=value`, for [`Self::set`].
-    pub fn differences(&self, other: &Self) -> Vec<String> {
+    pub fn diff(&self, other: &Self) -> Vec<String> {
         let mut fields = self.differing_numbers(other);
         if self.faults != other.faults {
             let names: Vec<_> = self.faults.iter().map(|fault| format!("{fault:?}")).collect();

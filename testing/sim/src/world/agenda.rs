@@ -3,91 +3,91 @@
 use lograft_node::{Event, Load};
 use lograft_raft::AppendEntries;
 use lograft_storage::LogReport;
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{EntryId, LogIndex, Membership, NodeId};
 
 use crate::checks::Named;
-use crate::network::{Asker, Packet};
+use crate::network::{Packet, Requester};
 
 /// A planned event. If it belongs to one life of a node, it is void in the next.
 #[derive(Clone, Debug)]
-pub(super) enum Happening {
+pub(super) enum SimEvent {
     Tick {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     Turn {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     /// A log appends what its node has handed in.
     Append {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     Flush {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     /// A node learns that a flush has ended.
     Report {
         at: usize,
-        life: u64,
+        generation: u64,
         report: LogReport,
         /// The last entry that the flush covered.
         last: EntryId,
     },
     Load {
         at: usize,
-        life: u64,
+        generation: u64,
         load: Load,
     },
     /// Entries for a peer are read from the log and sent.
     Depart {
         at: usize,
-        life: u64,
+        generation: u64,
         to: NodeId,
         request: AppendEntries,
     },
     Deliver(Packet),
     /// An asker learns that its forwarded request was lost.
-    ForwardLost(Asker),
+    ForwardLost(Requester),
     /// The clock of a node that does not lead runs ahead.
     TickBurst {
         at: usize,
-        life: u64,
+        generation: u64,
         ticks: u64,
     },
     /// A node learns of an event outside it, such as a handshake or a failed transfer.
     Notice {
         at: usize,
-        life: u64,
+        generation: u64,
         event: Box<Event>,
     },
     /// The process is asked to stop.
     Stop {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     PowerCut {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     /// The next step of writing a database file.
     SnapshotStep {
         at: usize,
-        life: u64,
+        generation: u64,
     },
     /// An installed database file is loaded.
     LoadDatabase {
         at: usize,
-        life: u64,
+        generation: u64,
         id: SnapshotId,
     },
     /// Database files that nobody needs are removed.
     Prune {
         at: usize,
-        life: u64,
+        generation: u64,
         kept: Vec<LogIndex>,
     },
     /// The next step of a transfer.
@@ -96,7 +96,7 @@ pub(super) enum Happening {
     /// A node and one of its peers introduce themselves.
     Handshake {
         at: usize,
-        life: u64,
+        generation: u64,
         to: NodeId,
     },
     /// A new data directory asks a member whether it may join.
@@ -144,7 +144,7 @@ pub(super) enum Append {
 #[derive(Debug)]
 pub(super) struct Exchange {
     pub(super) at: usize,
-    pub(super) asker: NodeId,
+    pub(super) requester: NodeId,
     /// What an append named; `None` for any other request.
     pub(super) named: Option<Named>,
     /// The transfer that the request belongs to, if any.

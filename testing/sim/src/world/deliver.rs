@@ -3,19 +3,19 @@
 use lograft_node::{Event, ForwardFailure, ForwardRequest, ForwardToken, PeerRequest, RequestError};
 use lograft_raft::ReplyTo;
 
-use super::{Exchange, Happening, World};
+use super::{Exchange, SimEvent, World};
 use crate::checks::Named;
-use crate::network::{Asker, Body, Packet};
+use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
 
 impl World<'_> {
     pub(super) fn deliver(&mut self, packet: Packet) {
         let reached = self
-            .place_of(packet.to)
+            .machine_of(packet.to)
             .filter(|&to| !self.network.is_cut(packet.from, to) && self.machines[to].node.is_some());
         let Some(to) = reached else {
-            if let Some(asker) = packet.asker() {
-                self.lose_forward(asker);
+            if let Some(requester) = packet.requester() {
+                self.lose_forward(requester);
             }
             return;
         };
@@ -38,43 +38,43 @@ impl World<'_> {
                     }
                 };
                 let sender = self.sender_at(to, &request, envelope.from);
-                let exchange = Exchange { at: to, asker: envelope.from, named, transfer: None, sender };
+                let exchange = Exchange { at: to, requester: envelope.from, named, transfer: None, sender };
                 self.exchanges.insert(reply_to, exchange);
                 self.post(to, Event::PeerRequest { envelope, reply_to, request });
             }
             Body::Response { envelope, response } => {
                 self.post(to, Event::PeerResponse { envelope, response });
             }
-            Body::Forward { asker, request, timeout_ms } => {
+            Body::Forward { requester, request, timeout_ms } => {
                 let token = ForwardToken(self.number());
-                self.forwarded.insert(token, (to, asker));
+                self.forwarded.insert(token, (to, requester));
                 if let ForwardRequest::Change(_) = request {
                     self.forwarded_changes.insert(token);
                 }
                 self.post(to, Event::Forwarded { token, request, timeout_ms });
             }
-            Body::ForwardResponse { asker, result } => {
-                self.forward_done(asker, result.map_err(as_failure));
+            Body::ForwardResponse { requester, result } => {
+                self.forward_done(requester, result.map_err(as_failure));
             }
         }
     }
 
     pub(super) fn forward_done(
         &mut self,
-        asker: Asker,
+        requester: Requester,
         result: Result<lograft_node::ForwardResponse, ForwardFailure>,
     ) {
-        if self.awaited.remove(&asker)
-            && let Some(at) = self.place_of(asker.node)
-            && self.lives(at, asker.life)
+        if self.awaited.remove(&requester)
+            && let Some(at) = self.machine_of(requester.node)
+            && self.is_alive(at, requester.generation)
         {
-            self.post(at, Event::ForwardDone { id: asker.id, result });
+            self.post(at, Event::ForwardDone { id: requester.id, result });
         }
     }
 
-    pub(super) fn lose_forward(&mut self, asker: Asker) {
+    pub(super) fn lose_forward(&mut self, requester: Requester) {
         let in_us = self.timing.below(ELECTION_US / 2);
-        self.plan(in_us, Happening::ForwardLost(asker));
+        self.plan(in_us, SimEvent::ForwardLost(requester));
     }
 }
 

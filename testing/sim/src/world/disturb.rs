@@ -13,9 +13,9 @@ use lograft_node::{ClientRequest, ClientToken, Consistency, Event, Node};
 use lograft_raft::{Raft, Response, RoleName};
 use lograft_types::{LogIndex, Term};
 
-use super::faults::{Fall, MUCH};
-use super::settle::PATIENCE;
-use super::{Machine, PATIENT_MS, World};
+use super::faults::{Crash, DISK_FILLING_WRITES};
+use super::settle::SETTLE_TIMEOUTS;
+use super::{LONG_TIMEOUT_MS, Machine, World};
 use crate::checks::configurations::is_majority;
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
@@ -42,7 +42,7 @@ impl World<'_> {
         if self.mischief.percent(50) {
             self.break_streams(leader)?;
         }
-        if !self.peers_are_proved() && nodes > 2 {
+        if !self.peers_are_authenticated() && nodes > 2 {
             let followers = self.followers_of(leader);
             self.claim_to_lead(followers[0], followers[1]);
             self.nothing_changes(leader, ELECTION_US / 2)?;
@@ -52,7 +52,7 @@ impl World<'_> {
             1 => self.cut_off_a_minority(leader)?,
             2 if nodes > 2 => self.cut_off_the_leader(leader)?,
             3 if nodes > 2 => self.fill_a_follower(leader)?,
-            4 if nodes > 2 => self.let_a_follower_forget(leader)?,
+            4 if nodes > 2 => self.drop_follower_entries(leader)?,
             5 => self.move_the_leader(leader)?,
             6 if nodes > 2 => self.fill_the_leaders_disk(leader)?,
             _ => self.cut_into_minorities(leader)?,
@@ -74,7 +74,7 @@ impl World<'_> {
     }
 
     /// Patient clients send every kind of request to every member.
-    fn ask_patiently(&mut self) {
+    fn ask_with_long_timeout(&mut self) {
         let (key, consistency) = (Bytes::from_static(b"k0"), Consistency::Linearizable);
         let range = KeyRange::prefix(&Bytes::from_static(b"k"));
         let selection = Selection { range, limit: 3, max_bytes: usize::MAX, ..Selection::default() };
@@ -87,7 +87,7 @@ impl World<'_> {
             let get = ClientRequest::Get { key: key.clone(), consistency };
             for request in [set, get, list.clone(), ClientRequest::Barrier] {
                 let token = ClientToken(self.number());
-                self.put_question(at, token, request, PATIENT_MS);
+                self.send_client_request(at, token, request, LONG_TIMEOUT_MS);
             }
         }
     }
@@ -102,7 +102,7 @@ impl World<'_> {
         self.note(|| format!("the disk of n{} is full", full + 1));
         self.set_full(full, Some(0));
         for _ in 0..3 {
-            self.ask_for_much(leader, MUCH / 3);
+            self.send_large_writes(leader, DISK_FILLING_WRITES / 3);
             self.run_for(ELECTION_US)?;
         }
         let due = self.durable_on_a_majority();
@@ -129,11 +129,11 @@ impl World<'_> {
         let members = self.members();
         let through = self.mischief.pick(&members);
         let (failures, terms) = (self.clients.failures, self.terms());
-        self.ask_patiently();
+        self.ask_with_long_timeout();
         let token = ClientToken(self.number());
         let to = Some(self.id(successor));
-        self.put_question(through, token, ClientRequest::HandOver { to }, PATIENT_MS);
-        self.ask_patiently();
+        self.send_client_request(through, token, ClientRequest::HandOver { to }, LONG_TIMEOUT_MS);
+        self.ask_with_long_timeout();
         self.answer_all()?;
         let leads = self.newest_leader();
         if self.is_quick() || leads != Some(leader) {
@@ -154,17 +154,17 @@ impl World<'_> {
     fn fill_the_leaders_disk(&mut self, leader: usize) -> Result<(), Violation> {
         self.note(|| format!("the disk of n{} is full", leader + 1));
         self.set_full(leader, Some(0));
-        let until_us = self.now_us + PATIENCE * ELECTION_US;
+        let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
         let (mut full_since_us, mut before) = (None, self.progress());
         // A log that is compacted in time never fills the disk.
         while self.newest_leader() == Some(leader) && self.now_us < until_us {
             // A slow cluster gets no more than it can commit while a client waits.
             let raft = self.machines[leader].node.as_ref().map(Node::raft);
-            if raft.is_none_or(|raft| raft.last().index.get() < raft.commit().get() + MUCH) {
-                self.ask_for_much(leader, MUCH / 10);
+            if raft.is_none_or(|raft| raft.last().index.get() < raft.commit().get() + DISK_FILLING_WRITES) {
+                self.send_large_writes(leader, DISK_FILLING_WRITES / 10);
             }
             self.run_for(ELECTION_US / 5)?;
-            let is_full = self.says_it_is_full(leader);
+            let is_full = self.reports_disk_full(leader);
             // If little may be in flight, a follower needs a long time to catch up far enough to lead.
             let has_gone_on = std::mem::replace(&mut before, self.progress()) != before;
             full_since_us = is_full.then(|| full_since_us.filter(|_| !has_gone_on).unwrap_or(self.now_us));
@@ -172,8 +172,8 @@ impl World<'_> {
             ensure!(!is_long, "n{} leads on with a full disk", leader + 1);
         }
         // A leader that is full only now and then can keep slow followers too far behind to lead. Not without the load.
-        let until_us = self.now_us + (PATIENCE + self.backlog() / 2) * ELECTION_US;
-        while self.newest_leader() == Some(leader) && (self.backlog() > 0 || self.says_it_is_full(leader)) {
+        let until_us = self.now_us + (SETTLE_TIMEOUTS + self.backlog() / 2) * ELECTION_US;
+        while self.newest_leader() == Some(leader) && (self.backlog() > 0 || self.reports_disk_full(leader)) {
             ensure!(self.now_us < until_us, "n{} leads on with a full disk, and without a load", leader + 1);
             self.run_for(ELECTION_US / 5)?;
         }
@@ -184,7 +184,7 @@ impl World<'_> {
         Ok(())
     }
 
-    fn says_it_is_full(&self, at: usize) -> bool {
+    fn reports_disk_full(&self, at: usize) -> bool {
         self.machines[at].node.as_ref().is_some_and(|node| node.status().disk_full)
     }
 
@@ -202,21 +202,21 @@ impl World<'_> {
         scenario.message_us + scenario.turn_us + scenario.append_us + scenario.flush_us + scenario.report_us
             < ELECTION_US / 10
             && scenario.long_append_percent == 0
-            && scenario.max_inflight_bytes > MUCH as usize * 1000
+            && scenario.max_inflight_bytes > DISK_FILLING_WRITES as usize * 1000
     }
 
     /// Restarts a follower with its term and vote, but without its entries. All others have them, so nothing is lost.
     /// Either a peer tells it that its data directory is outdated, and it stops for good; or the leader reaches it
     /// first, notices the loss, and sends everything again.
-    fn let_a_follower_forget(&mut self, leader: usize) -> Result<(), Violation> {
+    fn drop_follower_entries(&mut self, leader: usize) -> Result<(), Violation> {
         let follower = self.followers_of(leader)[0];
         // The follower forgets the members, too. A node that founded the cluster alone would lead alone again.
-        if self.machines[follower].disk.has_founded_alone() {
+        if self.machines[follower].disk.has_bootstrapped_alone() {
             return Ok(());
         }
-        self.fall(follower, Fall::Kill);
-        self.machines[follower].disk.forget_entries()?;
-        self.machines[follower].has_forgotten = true;
+        self.crash(follower, Crash::Kill);
+        self.machines[follower].disk.drop_entries()?;
+        self.machines[follower].has_lost_entries = true;
         self.start(follower)?;
         self.nothing_changes(leader, 2 * ELECTION_US)?;
         let status = self.machines[leader].node.as_ref().map(Node::status);
@@ -236,7 +236,7 @@ impl World<'_> {
         let follower = self.followers_of(leader)[0];
         let paused_us = self.mischief.between(1, 6 * ELECTION_US);
         self.note(|| format!("n{} sleeps for {paused_us} us", follower + 1));
-        self.ask_patiently();
+        self.ask_with_long_timeout();
         self.machines[follower].paused_until_us = self.now_us + paused_us;
         // With two voters, the leader loses its majority.
         if self.minority() == 0 {
@@ -256,7 +256,7 @@ impl World<'_> {
         if largest == 0 {
             return self.run_for(lasts_us);
         }
-        self.ask_patiently();
+        self.ask_with_long_timeout();
         let until_us = self.now_us + lasts_us;
         while self.now_us < until_us {
             self.repeat_grants(&minority);
@@ -275,7 +275,7 @@ impl World<'_> {
         let is_on_a_majority = |index: &LogIndex| {
             let copies: BTreeSet<_> =
                 (0..self.machines.len()).filter_map(|at| entry_of(at, *index)).collect();
-            let has = |voter, copy| self.place_of(voter).and_then(|at| entry_of(at, *index)) == Some(copy);
+            let has = |voter, copy| self.machine_of(voter).and_then(|at| entry_of(at, *index)) == Some(copy);
             let mut copies = copies.into_iter();
             copies.any(|copy| is_majority(self.configuration(), |voter| has(voter, copy)))
         };
@@ -285,7 +285,7 @@ impl World<'_> {
     /// Delivers to these nodes once more the votes and pre-votes that they got in earlier elections.
     fn repeat_grants(&mut self, nodes: &[usize]) {
         for (envelope, response) in self.grants.clone() {
-            let Some(to) = self.place_of(envelope.to) else { continue };
+            let Some(to) = self.machine_of(envelope.to) else { continue };
             let term = self.machines[to].node.as_ref().map_or(Term::ZERO, |node| node.raft().term());
             if nodes.contains(&to) && response.term <= term {
                 let response = Response::RequestVote(response);
@@ -297,8 +297,8 @@ impl World<'_> {
     fn cut_off_the_leader(&mut self, leader: usize) -> Result<(), Violation> {
         let cut = self.mischief.pick(&[Cut::Both, Cut::Deaf, Cut::Mute]);
         self.cut_off(&[leader], cut);
-        self.ask_patiently();
-        let until_us = self.now_us + PATIENCE * ELECTION_US;
+        self.ask_with_long_timeout();
+        let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
         while self.newest_leader().is_none_or(|newest| newest == leader) {
             ensure!(
                 self.now_us < until_us,
@@ -323,7 +323,7 @@ impl World<'_> {
         if nodes % 2 == 1 {
             self.cut_off(&rest[nodes - 1..], Cut::Both);
         }
-        self.ask_patiently();
+        self.ask_with_long_timeout();
         let terms = self.terms();
         self.steps_down(leader)?;
         self.run_for(4 * ELECTION_US)?;

@@ -9,10 +9,10 @@ use lograft_storage::LogError;
 use lograft_types::{Entry, EntryKind, HardState, LogWrite, NodeId, Term, mark};
 
 use super::files::FileEffects;
-use super::{Append, Happening, Machine, World, role_number};
-use crate::checks::{Checks, Leaving};
+use super::{Append, Machine, SimEvent, World, role_number};
+use crate::checks::{Checks, Outgoing};
 use crate::disk::Order;
-use crate::network::{Asker, Body, Packet};
+use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 
@@ -21,7 +21,7 @@ const GRANTS_KEPT: usize = 30;
 
 impl World<'_> {
     /// Carries out the effects of a turn that began in `term_before`.
-    pub(super) fn carry_out(
+    pub(super) fn apply_effects(
         &mut self,
         at: usize,
         term_before: Term,
@@ -40,26 +40,26 @@ impl World<'_> {
             self.plan_flush(at);
         }
         self.check_turn(at)?;
-        self.machines[at].tell_changes(effects.replaced, effects.changes);
+        self.machines[at].publish_changes(effects.replaced, effects.changes);
         if let Some(peers) = effects.peers {
             self.link(at, &peers);
         }
         if let Some(entry) = effects.long_entry {
-            let (life, event) = (self.machines[at].life, Event::Applied(entry.apply()));
+            let (generation, event) = (self.machines[at].generation, Event::Applied(entry.apply()));
             let in_us = self.timing.below(self.scenario.file_step_us + 1);
-            self.plan(in_us, Happening::Notice { at, life, event: Box::new(event) });
+            self.plan(in_us, SimEvent::Notice { at, generation, event: Box::new(event) });
         }
-        self.carry_out_for_files(
+        self.apply_file_effects(
             at,
             FileEffects {
                 snapshot: effects.snapshot,
-                kept_files: effects.kept_files,
-                load_database: effects.load_database,
+                retained_snapshots: effects.retained_snapshots,
+                load_snapshot: effects.load_snapshot,
                 transfers: effects.transfers,
             },
         )?;
         for (to, message) in effects.messages {
-            self.checks.message_leaves(&message, self.leaving(at, term_before))?;
+            self.checks.check_message(&message, self.leaving(at, term_before))?;
             self.send_message(at, to, message);
         }
         for answer in effects.peer_responses {
@@ -72,20 +72,21 @@ impl World<'_> {
             self.respond_to_forward(at, token, result)?;
         }
         for forward in effects.forwards {
-            let asker = Asker { node: self.id(at), life: self.machines[at].life, id: forward.id };
-            self.awaited.insert(asker);
+            let requester =
+                Requester { node: self.id(at), generation: self.machines[at].generation, id: forward.id };
+            self.awaited.insert(requester);
             if !self.is_linked(at, forward.to) || self.faults_are_on && self.timing.percent(3) {
                 // There is no link, or the leader's queue was full.
-                self.forward_done(asker, Err(ForwardFailure::NotTaken));
+                self.forward_done(requester, Err(ForwardFailure::NotTaken));
                 continue;
             }
-            let body = Body::Forward { asker, request: forward.request, timeout_ms: forward.timeout_ms };
+            let body = Body::Forward { requester, request: forward.request, timeout_ms: forward.timeout_ms };
             self.send(Packet { from: at, to: forward.to, body });
         }
         if let Some(load) = effects.load {
-            let life = self.machines[at].life;
+            let generation = self.machines[at].generation;
             let in_us = self.timing.below(2_000);
-            self.plan(in_us, Happening::Load { at, life, load });
+            self.plan(in_us, SimEvent::Load { at, generation, load });
         }
         if effects.unfinished {
             self.plan_turn(at);
@@ -93,9 +94,9 @@ impl World<'_> {
         Ok(())
     }
 
-    fn leaving(&self, at: usize, term_before: Term) -> Leaving<'_> {
+    fn leaving(&self, at: usize, term_before: Term) -> Outgoing<'_> {
         let Machine { identity, disk, .. } = &self.machines[at];
-        Leaving { from: identity.node, term_before, durable: disk.durable() }
+        Outgoing { from: identity.node, term_before, durable: disk.durable() }
     }
 
     /// Hands a write to the log, which appends it later.
@@ -125,12 +126,12 @@ impl World<'_> {
             return;
         }
         machine.append = Some(Append::Planned);
-        let life = machine.life;
+        let generation = machine.generation;
         let is_long = self.faults_are_on && self.timing.percent(self.scenario.long_append_percent);
         let longest_us = if is_long { 2 * ELECTION_US } else { self.scenario.append_us };
         let longest_us = if self.faults_are_on { longest_us } else { longest_us.min(1_000) };
         let in_us = self.timing.below(longest_us + 1);
-        self.plan(in_us, Happening::Append { at, life });
+        self.plan(in_us, SimEvent::Append { at, generation });
     }
 
     /// The log appends all that waits. Returns whether the node is still alive.
@@ -163,12 +164,12 @@ impl World<'_> {
             // The reserve for votes is used up on a disk that stays full, or the flush of a full segment
             // failed. The process ends.
             Err(error)
-                if (machine.disk_is_full && !has_commands && matches!(error, LogError::NoRoom { .. }))
+                if (machine.disk_is_full && !has_commands && matches!(error, LogError::NoSpace { .. }))
                     || machine.disk_stops
                     || machine.flush_will_fail =>
             {
                 self.note(|| format!("n{}: write {} fails: {error}", at + 1, write.seq));
-                self.fall_after_log_failure(at)?;
+                self.crash_after_log_failure(at)?;
                 return Ok(false);
             }
             Err(error) => return Err(Violation::new(format!("write {write:?} failed: {error}"))),
@@ -180,9 +181,9 @@ impl World<'_> {
         let has_rolled = self.machines[at].disk.has_rolled();
         for _ in 0..u64::from(is_joint) + u64::from(has_rolled) {
             if self.faults_are_on && self.mischief.percent(self.scenario.ambush_percent / 2) {
-                let life = self.machines[at].life;
+                let generation = self.machines[at].generation;
                 let in_us = self.mischief.below(self.scenario.flush_us);
-                self.plan(in_us, Happening::PowerCut { at, life });
+                self.plan(in_us, SimEvent::PowerCut { at, generation });
             }
         }
         Ok(true)
@@ -192,13 +193,13 @@ impl World<'_> {
         let machine = &mut self.machines[at];
         if !machine.flush_planned {
             machine.flush_planned = true;
-            let life = machine.life;
+            let generation = machine.generation;
             let slower = if machine.disk_is_slow { 30 } else { 1 };
             let stall_us = std::mem::take(&mut machine.flush_stall_us);
             // After the faults end the disks are fast: no election is won if a flush outlasts it.
             let longest_us = if self.faults_are_on { self.scenario.flush_us * slower } else { 1_000 };
             let in_us = stall_us + self.timing.between(80, longest_us);
-            self.plan(in_us, Happening::Flush { at, life });
+            self.plan(in_us, SimEvent::Flush { at, generation });
         }
     }
 
@@ -208,7 +209,7 @@ impl World<'_> {
         let machine = &self.machines[at];
         let node = machine.node.as_ref().expect("only a living node takes a turn");
         let terms_led = self.checks.terms_led();
-        self.checks.after_turn(machine.life, node, &disks, &mut self.clients)?;
+        self.checks.after_turn(machine.generation, node, &disks, &mut self.clients)?;
         for lease in self.checks.model.take_ended() {
             self.holders.ended(lease, self.now_us)?;
         }
@@ -267,9 +268,9 @@ impl World<'_> {
                 append_of(self.id(at), &request, entries)
             }
             PeerMessage::Append { request, payloads: Payloads::InLog } => {
-                let life = self.machines[at].life;
+                let generation = self.machines[at].generation;
                 let in_us = self.timing.below(2_000);
-                self.plan(in_us, Happening::Depart { at, life, to, request });
+                self.plan(in_us, SimEvent::Depart { at, generation, to, request });
                 return;
             }
             PeerMessage::Vote(vote) => PeerRequest::Vote { candidate: self.id(at), vote },
@@ -284,7 +285,7 @@ impl World<'_> {
         let (Some(first), Some(last)) = (request.entries.first(), request.entries.last()) else { return };
         let disk = &self.machines[at].disk;
         if !disk.written().holds(last.id) && disk.handed_in().holds(last.id) {
-            mark!(DepartedEarly);
+            mark!(SentBeforeAppended);
         }
         let reader = disk.log().reader();
         let Ok(entries) = reader.read(first.id.index, last.id.index, usize::MAX) else { return };
@@ -326,18 +327,18 @@ impl World<'_> {
     }
 
     fn send(&mut self, packet: Packet) {
-        let arrivals = match self.place_of(packet.to) {
+        let arrivals = match self.machine_of(packet.to) {
             Some(to) => self.network.arrivals(&packet, to, self.now_us, &self.scenario),
             None => Vec::new(),
         };
         if arrivals.is_empty() {
             self.trace.note(self.now_us, || format!("lost: {packet:?}"));
-            if let Some(asker) = packet.asker() {
-                self.lose_forward(asker);
+            if let Some(requester) = packet.requester() {
+                self.lose_forward(requester);
             }
         }
         for at_us in arrivals {
-            self.plan(at_us - self.now_us, Happening::Deliver(packet.clone()));
+            self.plan(at_us - self.now_us, SimEvent::Deliver(packet.clone()));
         }
     }
 
@@ -351,7 +352,7 @@ impl World<'_> {
         let Some(exchange) = exchange.filter(|exchange| exchange.at == at) else {
             return Err(Violation::new(format!("a second response to one request: {response:?}")));
         };
-        if let (Some(transfer), Err(Refusal::FileWanted(_))) = (exchange.transfer, &response.result) {
+        if let (Some(transfer), Err(Refusal::SnapshotNeeded(_))) = (exchange.transfer, &response.result) {
             self.file_is_wanted(transfer);
             return Ok(());
         }
@@ -362,8 +363,8 @@ impl World<'_> {
         if !self.check_answered(&exchange, &response)? {
             return Ok(());
         }
-        ensure!(to == exchange.asker, "a response for {to}, but {} asked", exchange.asker);
-        Checks::answer_leaves(to, &response, exchange.named.as_ref(), self.leaving(at, term_before))?;
+        ensure!(to == exchange.requester, "a response for {to}, but {} asked", exchange.requester);
+        Checks::check_answer(to, &response, exchange.named.as_ref(), self.leaving(at, term_before))?;
         let envelope = Envelope::between(self.machines[at].identity, self.machines[at].incarnation, to);
         if let Some(transfer) = exchange.transfer {
             self.transfer_answered(transfer, envelope, response);
@@ -419,18 +420,18 @@ impl World<'_> {
         result: Result<ForwardResponse, RequestError>,
     ) -> Result<(), Violation> {
         self.trace.note(self.now_us, || format!("n{} answers peer {}: {result:?}", at + 1, token.0));
-        let Some((_, asker)) = self.forwarded.remove(&token).filter(|(asked, _)| *asked == at) else {
+        let Some((_, requester)) = self.forwarded.remove(&token).filter(|(asked, _)| *asked == at) else {
             return Err(Violation::new(format!("{token:?} is answered but not open")));
         };
-        self.send(Packet { from: at, to: asker.node, body: Body::ForwardResponse { asker, result } });
+        self.send(Packet { from: at, to: requester.node, body: Body::ForwardResponse { requester, result } });
         Ok(())
     }
 
     /// A node will soon learn of an event.
     pub(super) fn notice(&mut self, at: usize, event: Event) {
-        let life = self.machines[at].life;
+        let generation = self.machines[at].generation;
         let in_us = self.timing.below(2_000);
-        self.plan(in_us, Happening::Notice { at, life, event: Box::new(event) });
+        self.plan(in_us, SimEvent::Notice { at, generation, event: Box::new(event) });
     }
 }
 

@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use lograft_node::{ClientRequest, ClientToken, Event, Node};
 
-use super::{Happening, World, place_in};
+use super::{SimEvent, World, machine_in};
 use crate::Violation;
 use crate::checks::configurations::is_voter;
 use crate::network::HELD_US;
 use crate::scenario::{ELECTION_TICKS, ELECTION_US, Fault, Scenario};
 
 /// How many large writes fill the log of a full disk: more than its segments have space for.
-pub(super) const MUCH: u64 = 100;
+pub(super) const DISK_FILLING_WRITES: u64 = 100;
 
 /// How a node goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fall {
+pub(super) enum Crash {
     PowerCut,
     Kill,
 }
@@ -26,7 +26,7 @@ impl World<'_> {
             return Ok(());
         }
         let gap_us = self.mischief.between(1, self.scenario.fault_gap_us);
-        self.plan(gap_us, Happening::Fault);
+        self.plan(gap_us, SimEvent::Fault);
         let fault = self.scenario.faults[self.mischief.index(self.scenario.faults.len())];
         let at = self.mischief.index(self.machines.len());
         self.faults += 1;
@@ -34,8 +34,8 @@ impl World<'_> {
         self.note(|| format!("fault: {fault:?} (n{})", at + 1));
         let up = self.machines[at].node.is_some();
         match fault {
-            Fault::PowerCut if up => self.fall(at, Fall::PowerCut),
-            Fault::Kill if up => self.fall(at, Fall::Kill),
+            Fault::PowerCut if up => self.crash(at, Crash::PowerCut),
+            Fault::Kill if up => self.crash(at, Crash::Kill),
             Fault::Stop if up => self.stop(at)?,
             Fault::FlushFailure if up => {
                 self.machines[at].flush_will_fail = true;
@@ -44,7 +44,7 @@ impl World<'_> {
             Fault::PowerCut | Fault::Kill | Fault::Stop | Fault::FlushFailure => {}
             Fault::LeaderPowerCut => {
                 if let Some(leader) = self.newest_leader() {
-                    self.fall(leader, Fall::PowerCut);
+                    self.crash(leader, Crash::PowerCut);
                 }
             }
             Fault::Partition => self.partition(),
@@ -69,14 +69,14 @@ impl World<'_> {
             Fault::SlowDisk => {
                 self.machines[at].disk_is_slow = true;
                 let in_us = self.mischief.below(6 * ELECTION_US);
-                self.plan(in_us, Happening::DiskFast { at });
+                self.plan(in_us, SimEvent::DiskFast { at });
             }
             Fault::FullDisk if up => {
                 let free_bytes = self.mischief.below(4 * self.scenario.min_segment_bytes);
                 let free_bytes = self.mischief.pick(&[0, free_bytes]);
                 self.set_full(at, Some(free_bytes));
                 let in_us = self.mischief.below(6 * ELECTION_US);
-                self.plan(in_us, Happening::DiskFreed { at });
+                self.plan(in_us, SimEvent::DiskFreed { at });
             }
             Fault::DiskStop if up => {
                 let operations = self.mischief.below(12);
@@ -84,9 +84,9 @@ impl World<'_> {
                 self.machines[at].disk.stop_after(operations);
                 // An idle node would never use its disk.
                 self.plan_flush(at);
-                let life = self.machines[at].life;
+                let generation = self.machines[at].generation;
                 let in_us = self.mischief.below(2 * ELECTION_US);
-                self.plan(in_us, Happening::PowerCut { at, life });
+                self.plan(in_us, SimEvent::PowerCut { at, generation });
             }
             Fault::HandOver if up => self.ask_for_a_handover(at),
             Fault::FullDisk | Fault::DiskStop | Fault::HandOver => {}
@@ -108,16 +108,16 @@ impl World<'_> {
     fn ask_for_a_handover(&mut self, at: usize) {
         if self.mischief.percent(30) {
             self.post(at, Event::Leaving);
-            let life = self.machines[at].life;
+            let generation = self.machines[at].generation;
             let in_us = self.mischief.below(2 * ELECTION_US);
-            self.plan(in_us, Happening::Stop { at, life });
+            self.plan(in_us, SimEvent::Stop { at, generation });
             return;
         }
         let to = self.mischief.index(self.machines.len());
         let to = self.id(to);
         let to = self.mischief.percent(70).then_some(to);
         let token = ClientToken(self.number());
-        self.put_question(at, token, ClientRequest::HandOver { to }, self.scenario.request_timeout_ms);
+        self.send_client_request(at, token, ClientRequest::HandOver { to }, self.scenario.request_timeout_ms);
     }
 
     /// Freezes the leader. It wakes with clients' requests in its mailbox, unaware of its successor.
@@ -140,7 +140,7 @@ impl World<'_> {
             self.delay_in_flight(|_, to| to == Some(leader), awake_us);
         }
         let heal_us = frozen_us + self.mischief.below(ELECTION_US / 2);
-        self.plan(heal_us, Happening::LinksHeal);
+        self.plan(heal_us, SimEvent::LinksHeal);
     }
 
     /// Delays most packets in flight between certain machines: they arrive within the given range from now. `concerned`
@@ -151,15 +151,15 @@ impl World<'_> {
         (low_us, high_us): (u64, u64),
     ) {
         let machines = &self.machines;
-        let concerns = |happening: &Happening| match happening {
-            Happening::Deliver(packet) => concerned(packet.from, place_in(machines, packet.to)),
+        let concerns = |sim_event: &SimEvent| match sim_event {
+            SimEvent::Deliver(packet) => concerned(packet.from, machine_in(machines, packet.to)),
             _ => false,
         };
-        let in_flight: Vec<_> = self.agenda.extract_if(.., |_, happening| concerns(happening)).collect();
-        for ((at_us, _), happening) in in_flight {
+        let in_flight: Vec<_> = self.agenda.extract_if(.., |_, sim_event| concerns(sim_event)).collect();
+        for ((at_us, _), sim_event) in in_flight {
             let is_late = self.mischief.percent(70);
             let late_us = self.mischief.between(low_us, high_us);
-            self.plan(if is_late { late_us } else { at_us - self.now_us }, happening);
+            self.plan(if is_late { late_us } else { at_us - self.now_us }, sim_event);
         }
     }
 
@@ -170,21 +170,24 @@ impl World<'_> {
         self.network.hold_up(leader, self.now_us + held_us);
         self.delay_in_flight(|from, to| from == leader || to == Some(leader), HELD_US);
         let in_us = held_us + self.mischief.between(ELECTION_US / 2, 2 * ELECTION_US);
-        self.plan(in_us, Happening::Overthrow { favourite: leader });
+        self.plan(in_us, SimEvent::Overthrow { favourite: leader });
     }
 
     /// Cuts off the leader, and lets the favourite be the first to campaign, if it has a vote.
-    pub(super) fn overthrow(&mut self, favourite: usize) {
+    pub(super) fn overthrow_leader(&mut self, favourite: usize) {
         let may_win = self.faults_are_on && is_voter(self.configuration(), self.id(favourite));
         let Some(leader) = self.newest_leader().filter(|&leader| leader != favourite && may_win) else {
             return;
         };
         self.note(|| format!("n{} is overthrown in favour of n{}", leader + 1, favourite + 1));
         self.cut_off_for(leader, 3 * ELECTION_US);
-        let life = self.machines[favourite].life;
+        let generation = self.machines[favourite].generation;
         // By then the others have not heard from the leader for an election timeout.
         let in_us = ELECTION_US + self.mischief.below(ELECTION_US / 4);
-        self.plan(in_us, Happening::TickBurst { at: favourite, life, ticks: 2 * u64::from(ELECTION_TICKS) });
+        self.plan(
+            in_us,
+            SimEvent::TickBurst { at: favourite, generation, ticks: 2 * u64::from(ELECTION_TICKS) },
+        );
     }
 
     fn cut_off_for(&mut self, at: usize, lasts_us: u64) {
@@ -192,7 +195,7 @@ impl World<'_> {
             self.network.cut(at, other);
             self.network.cut(other, at);
         }
-        self.plan(lasts_us, Happening::LinksHeal);
+        self.plan(lasts_us, SimEvent::LinksHeal);
     }
 
     /// Cuts off the leader, and lets clients' writes use up the credit of its log. The next leader replaces these
@@ -204,19 +207,19 @@ impl World<'_> {
         self.set_full(leader, Some(0));
         let cut_off_us = self.mischief.between(ELECTION_US, 3 * ELECTION_US);
         self.cut_off_for(leader, cut_off_us);
-        self.ask_for_much(leader, MUCH);
+        self.send_large_writes(leader, DISK_FILLING_WRITES);
         let freed_us = cut_off_us + self.mischief.between(ELECTION_US, 4 * ELECTION_US);
-        self.plan(freed_us, Happening::DiskFreed { at: leader });
+        self.plan(freed_us, SimEvent::DiskFreed { at: leader });
     }
 
     /// Clients send a node many large writes at once, to a key that nobody reads.
-    pub(super) fn ask_for_much(&mut self, at: usize, writes: u64) {
+    pub(super) fn send_large_writes(&mut self, at: usize, writes: u64) {
         let large = Scenario { value_bytes: 3_000, ..self.scenario.clone() };
         for _ in 0..writes {
             let token = ClientToken(self.number());
             let request = self.clients.set(token, Bytes::from_static(b"unread"), None, &large);
             let timeout_ms = self.scenario.request_timeout_ms;
-            self.put_question(at, token, request, timeout_ms);
+            self.send_client_request(at, token, request, timeout_ms);
         }
     }
 
@@ -244,12 +247,12 @@ impl World<'_> {
                 }
             }
             let in_us = self.mischief.below(2 * ELECTION_US);
-            self.plan(in_us, Happening::LinksHeal);
+            self.plan(in_us, SimEvent::LinksHeal);
         }
         if power_cut {
-            let life = self.machines[at].life;
+            let generation = self.machines[at].generation;
             let in_us = self.mischief.below(3 * (self.scenario.message_us + self.scenario.flush_us));
-            self.plan(in_us, Happening::PowerCut { at, life });
+            self.plan(in_us, SimEvent::PowerCut { at, generation });
         }
     }
 
@@ -283,7 +286,7 @@ impl World<'_> {
             }
         }
         let in_us = self.mischief.below(3 * ELECTION_US);
-        self.plan(in_us, Happening::LinksHeal);
+        self.plan(in_us, SimEvent::LinksHeal);
     }
 
     /// The leader of the highest term.
@@ -331,17 +334,17 @@ impl World<'_> {
 
     fn lose_in_flight(&mut self, one: usize, other: usize) {
         let machines = &self.machines;
-        let is_lost = |happening: &Happening| {
-            let Happening::Deliver(packet) = happening else { return false };
-            let to = place_in(machines, packet.to);
+        let is_lost = |sim_event: &SimEvent| {
+            let SimEvent::Deliver(packet) = sim_event else { return false };
+            let to = machine_in(machines, packet.to);
             (packet.from, to) == (one, Some(other)) || (packet.from, to) == (other, Some(one))
         };
-        let lost: Vec<_> = self.agenda.extract_if(.., |_, happening| is_lost(happening)).collect();
-        for (_, happening) in lost {
-            if let Happening::Deliver(packet) = happening
-                && let Some(asker) = packet.asker()
+        let lost: Vec<_> = self.agenda.extract_if(.., |_, sim_event| is_lost(sim_event)).collect();
+        for (_, sim_event) in lost {
+            if let SimEvent::Deliver(packet) = sim_event
+                && let Some(requester) = packet.requester()
             {
-                self.lose_forward(asker);
+                self.lose_forward(requester);
             }
         }
     }
@@ -365,37 +368,37 @@ impl World<'_> {
         if let Some(why) = failed.filter(|_| !may_fail) {
             return Err(Violation::new(format!("n{} cannot write a sync marker: {why:?}", at + 1)));
         }
-        self.fall(at, Fall::Kill);
+        self.crash(at, Crash::Kill);
         Ok(())
     }
 
     /// The log failed, and the process ends, with or without a power cut.
-    pub(super) fn fall_after_log_failure(&mut self, at: usize) -> Result<(), Violation> {
-        let fall = if self.machines[at].disk_stops {
-            Fall::PowerCut
+    pub(super) fn crash_after_log_failure(&mut self, at: usize) -> Result<(), Violation> {
+        let crash = if self.machines[at].disk_stops {
+            Crash::PowerCut
         } else {
-            self.mischief.pick(&[Fall::PowerCut, Fall::Kill])
+            self.mischief.pick(&[Crash::PowerCut, Crash::Kill])
         };
-        self.fall(at, fall);
+        self.crash(at, crash);
         Ok(())
     }
 
     pub(super) fn power_cut(&mut self, at: usize) {
         if self.faults_are_on {
-            self.fall(at, Fall::PowerCut);
+            self.crash(at, Crash::PowerCut);
         }
     }
 
-    pub(super) fn fall(&mut self, at: usize, fall: Fall) {
-        self.note(|| format!("n{} falls: {fall:?}", at + 1));
+    pub(super) fn crash(&mut self, at: usize, crash: Crash) {
+        self.note(|| format!("n{} falls: {crash:?}", at + 1));
         let seed = self.mischief.seed();
         self.falls += 1;
         self.set_full(at, None);
         let machine = &mut self.machines[at];
         machine.node = None;
-        machine.life += 1;
+        machine.generation += 1;
         machine.links.clear();
-        machine.introduced.clear();
+        machine.handshakes.clear();
         machine.mailbox.clear();
         machine.turn_planned = false;
         machine.append = None;
@@ -406,22 +409,22 @@ impl World<'_> {
         machine.flush_stall_us = 0;
         let flush_failed = std::mem::take(&mut machine.flush_will_fail);
         let disk_stopped = std::mem::take(&mut machine.disk_stops);
-        match fall {
+        match crash {
             _ if disk_stopped => machine.disk.power_cut(seed),
-            Fall::PowerCut => machine.disk.power_cut(seed),
-            Fall::Kill => machine.disk.kill(flush_failed),
+            Crash::PowerCut => machine.disk.power_cut(seed),
+            Crash::Kill => machine.disk.kill(flush_failed),
         }
         self.exchanges.retain(|_, exchange| exchange.at != at);
         self.lose_transfers(at);
         let id = self.id(at);
-        self.awaited.retain(|asker| asker.node != id);
+        self.awaited.retain(|requester| requester.node != id);
         self.clients.forget(at);
         self.changes.retain(|token, _| self.clients.waits(*token));
         self.pins.retain(|token, _| self.clients.waits(*token));
         self.links_break(id);
         let stranded: Vec<_> = self.forwarded.extract_if(.., |_, (asked, _)| *asked == at).collect();
-        for (_, (_, asker)) in stranded {
-            self.lose_forward(asker);
+        for (_, (_, requester)) in stranded {
+            self.lose_forward(requester);
         }
         for other in (0..self.machines.len()).filter(|&other| other != at) {
             if self.mischief.percent(70) {
@@ -429,12 +432,12 @@ impl World<'_> {
                 self.notice(other, Event::StreamLost { from: id });
             } else {
                 // Nothing says that the process is gone. A link ends after an election timeout of silence.
-                let (life, event) = (self.machines[other].life, Event::LinkLost { to: id });
-                self.plan(ELECTION_US, Happening::Notice { at: other, life, event: Box::new(event) });
+                let (generation, event) = (self.machines[other].generation, Event::LinkLost { to: id });
+                self.plan(ELECTION_US, SimEvent::Notice { at: other, generation, event: Box::new(event) });
             }
         }
         let in_us = self.mischief.between(0, self.scenario.downtime_us);
-        self.plan(in_us, Happening::Restart { at });
+        self.plan(in_us, SimEvent::Restart { at });
     }
 
     /// Limits the space on a disk; `None`: unlimited.

@@ -6,15 +6,15 @@ use lograft_node::{
     ResponseBody, SnapshotInfo, SnapshotOrder, Transfer,
 };
 use lograft_raft::{ReplyTo, Response};
-use lograft_storage::database::{DatabaseFile, SnapshotId};
+use lograft_storage::snapshot::{SnapshotFile, SnapshotId};
 use lograft_types::{LogIndex, Membership, NodeId, Term};
 
-use super::{Exchange, Happening, Sender, World};
+use super::{Exchange, Sender, SimEvent, World};
 use crate::disk::Step;
 use crate::{Violation, ensure};
 
 /// The timeout of a client that asks for a database file: longer than any run.
-const FILE_PATIENCE_MS: u64 = 3_600_000;
+const TRANSFER_TIMEOUT_MS: u64 = 3_600_000;
 
 /// Without faults, at least this many bytes of a database file are sent at once.
 const QUIET_CHUNK_BYTES: u64 = 1 << 14;
@@ -23,8 +23,8 @@ const QUIET_CHUNK_BYTES: u64 = 1 << 14;
 #[derive(Debug)]
 pub(super) struct FileEffects {
     pub(super) snapshot: Option<SnapshotOrder>,
-    pub(super) kept_files: Option<Vec<LogIndex>>,
-    pub(super) load_database: Option<SnapshotId>,
+    pub(super) retained_snapshots: Option<Vec<LogIndex>>,
+    pub(super) load_snapshot: Option<SnapshotId>,
     pub(super) transfers: Vec<Transfer>,
 }
 
@@ -36,9 +36,9 @@ pub(super) struct Flight {
     /// The node that the machine `to` held when it began.
     peer: NodeId,
     /// The lives of both machines when it began.
-    lives: (u64, u64),
+    is_alive: (u64, u64),
     term: Term,
-    file: DatabaseFile<MemOs>,
+    file: SnapshotFile<MemOs>,
     stage: FlightStage,
 }
 
@@ -58,19 +58,19 @@ enum FlightStage {
 }
 
 impl World<'_> {
-    pub(super) fn carry_out_for_files(&mut self, at: usize, effects: FileEffects) -> Result<(), Violation> {
-        let life = self.machines[at].life;
+    pub(super) fn apply_file_effects(&mut self, at: usize, effects: FileEffects) -> Result<(), Violation> {
+        let generation = self.machines[at].generation;
         if let Some(order) = effects.snapshot {
             self.note(|| format!("n{} writes a database file up to {}", at + 1, order.header.last));
             self.checks.snapshot(&order)?;
             self.machines[at].disk.begin_snapshot(order);
-            self.plan_file_step(Happening::SnapshotStep { at, life });
+            self.plan_file_step(SimEvent::SnapshotStep { at, generation });
         }
-        if let Some(kept) = effects.kept_files {
-            self.plan_file_step(Happening::Prune { at, life, kept });
+        if let Some(kept) = effects.retained_snapshots {
+            self.plan_file_step(SimEvent::Prune { at, generation, kept });
         }
-        if let Some(id) = effects.load_database {
-            self.plan_file_step(Happening::LoadDatabase { at, life, id });
+        if let Some(id) = effects.load_snapshot {
+            self.plan_file_step(SimEvent::LoadDatabase { at, generation, id });
         }
         for transfer in effects.transfers {
             self.begin_transfer(at, transfer);
@@ -78,10 +78,10 @@ impl World<'_> {
         Ok(())
     }
 
-    fn plan_file_step(&mut self, happening: Happening) {
+    fn plan_file_step(&mut self, sim_event: SimEvent) {
         let longest_us = if self.faults_are_on { self.scenario.file_step_us } else { 1_000 };
         let in_us = self.timing.below(longest_us + 1);
-        self.plan(in_us, happening);
+        self.plan(in_us, sim_event);
     }
 
     /// Whether operations on this disk may fail.
@@ -91,9 +91,9 @@ impl World<'_> {
     }
 
     pub(super) fn step_snapshot(&mut self, at: usize) -> Result<(), Violation> {
-        let life = self.machines[at].life;
+        let generation = self.machines[at].generation;
         match self.machines[at].disk.step_snapshot() {
-            Ok(Step::More) => self.plan_file_step(Happening::SnapshotStep { at, life }),
+            Ok(Step::More) => self.plan_file_step(SimEvent::SnapshotStep { at, generation }),
             Ok(Step::Done(info, _)) => {
                 self.note(|| format!("n{} has written a database file up to {}", at + 1, info.last));
                 self.post(at, Event::SnapshotWritten(Ok(info)));
@@ -108,12 +108,12 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn load_database(&mut self, at: usize, id: SnapshotId) -> Result<(), Violation> {
-        let store = self.machines[at].disk.load_database(id);
+    pub(super) fn load_snapshot(&mut self, at: usize, id: SnapshotId) -> Result<(), Violation> {
+        let store = self.machines[at].disk.load_snapshot(id);
         if let Ok(store) = &store {
             self.checks.map("a database file", store)?;
         }
-        self.post(at, Event::DatabaseLoaded { id, store: store.map(Box::new) });
+        self.post(at, Event::SnapshotLoaded { id, store: store.map(Box::new) });
         Ok(())
     }
 
@@ -126,23 +126,23 @@ impl World<'_> {
     fn begin_transfer(&mut self, from: usize, transfer: Transfer) {
         let Transfer { to: peer, term, id, .. } = transfer;
         self.transfers.retain(|_, flight| (flight.from, flight.peer) != (from, peer));
-        let linked = self.place_of(peer).filter(|_| self.is_linked(from, peer));
+        let linked = self.machine_of(peer).filter(|_| self.is_linked(from, peer));
         let (Some(to), Some(file)) = (linked, self.machines[from].disk.open_file(id)) else {
             self.notice(from, Event::TransferFailed { to: peer, term });
             return;
         };
         let number = self.number();
         self.note(|| format!("n{} sends n{} its database file up to {}", from + 1, to + 1, file.id().index));
-        let lives = (self.machines[from].life, self.machines[to].life);
-        let flight = Flight { from, to, peer, lives, term, file, stage: FlightStage::Ask };
+        let is_alive = (self.machines[from].generation, self.machines[to].generation);
+        let flight = Flight { from, to, peer, is_alive, term, file, stage: FlightStage::Ask };
         self.transfers.insert(number, flight);
-        self.plan_file_step(Happening::TransferStep(number));
+        self.plan_file_step(SimEvent::TransferStep(number));
     }
 
     pub(super) fn step_transfer(&mut self, number: u64) -> Result<(), Violation> {
         let Some(flight) = self.transfers.get(&number) else { return Ok(()) };
         let (from, to, stage) = (flight.from, flight.to, flight.stage);
-        let both_live = self.lives(from, flight.lives.0) && self.lives(to, flight.lives.1);
+        let both_live = self.is_alive(from, flight.is_alive.0) && self.is_alive(to, flight.is_alive.1);
         let is_cut = self.network.is_cut(from, to) || self.network.is_cut(to, from);
         let breaks = self.faults_are_on && self.mischief.percent(self.scenario.transfer_loss_percent);
         if !both_live || is_cut || breaks {
@@ -173,7 +173,7 @@ impl World<'_> {
                 if let Some(flight) = self.transfers.get_mut(&number) {
                     flight.stage = stage;
                 }
-                self.plan_file_step(Happening::TransferStep(number));
+                self.plan_file_step(SimEvent::TransferStep(number));
             }
             Err(why) => {
                 let may_fail = self.disk_may_fail(from) || self.disk_may_fail(to);
@@ -194,8 +194,13 @@ impl World<'_> {
         let envelope = Envelope::between(sender.identity, sender.incarnation, flight.peer);
         let leader = envelope.from;
         let reply_to = ReplyTo(self.number());
-        let exchange =
-            Exchange { at: to, asker: leader, named: None, transfer: Some(number), sender: Sender::Honest };
+        let exchange = Exchange {
+            at: to,
+            requester: leader,
+            named: None,
+            transfer: Some(number),
+            sender: Sender::Honest,
+        };
         self.exchanges.insert(reply_to, exchange);
         let request = PeerRequest::Install(InstallRequest { term, leader, file, received });
         self.post(to, Event::PeerRequest { envelope, reply_to, request });
@@ -205,7 +210,7 @@ impl World<'_> {
     pub(super) fn file_is_wanted(&mut self, number: u64) {
         if let Some(flight) = self.transfers.get_mut(&number) {
             flight.stage = FlightStage::Begin;
-            self.plan_file_step(Happening::TransferStep(number));
+            self.plan_file_step(SimEvent::TransferStep(number));
         }
     }
 
@@ -228,12 +233,12 @@ impl World<'_> {
         let (to, size_bytes) = (flight.to, flight.file.size_bytes());
         // A cluster that settles is not kept waiting for a large file in small pieces.
         let least = if self.faults_are_on { 1 } else { QUIET_CHUNK_BYTES };
-        let most = self.timing.between(least, self.scenario.chunk_bytes.max(least));
+        let limit = self.timing.between(least, self.scenario.chunk_bytes.max(least));
         // Some bytes may arrive twice.
         let again = if self.timing.percent(5) { offset.min(10) } else { 0 };
         let start = offset - again;
         let bytes =
-            self.transfers[&number].file.read_bytes(start, usize::try_from(most).unwrap_or(usize::MAX));
+            self.transfers[&number].file.read_bytes(start, usize::try_from(limit).unwrap_or(usize::MAX));
         let bytes = bytes.map_err(|error| error.to_string())?;
         let next = self.machines[to].disk.receive_chunk(start, &bytes).map_err(|error| error.to_string())?;
         Ok(if next == size_bytes { FlightStage::Check } else { FlightStage::Send(next) })
@@ -242,7 +247,7 @@ impl World<'_> {
     /// The peer has responded: the transfer is over.
     pub(super) fn transfer_answered(&mut self, number: u64, envelope: Envelope, response: Response) {
         let Some(flight) = self.transfers.remove(&number) else { return };
-        if self.lives(flight.from, flight.lives.0) {
+        if self.is_alive(flight.from, flight.is_alive.0) {
             self.notice(flight.from, Event::PeerResponse { envelope, response });
         }
     }
@@ -251,7 +256,7 @@ impl World<'_> {
     pub(super) fn fail_transfer(&mut self, number: u64) {
         let Some(flight) = self.transfers.remove(&number) else { return };
         self.note(|| format!("the transfer from n{} to n{} breaks off", flight.from + 1, flight.to + 1));
-        if self.lives(flight.from, flight.lives.0) {
+        if self.is_alive(flight.from, flight.is_alive.0) {
             self.notice(flight.from, Event::TransferFailed { to: flight.peer, term: flight.term });
         }
     }
@@ -283,7 +288,7 @@ impl World<'_> {
         let token = ClientToken(self.number());
         self.snapshot_requests.insert(token, at);
         let request = ClientRequest::Snapshot;
-        self.post(at, Event::Client { token, request, timeout_ms: FILE_PATIENCE_MS });
+        self.post(at, Event::Client { token, request, timeout_ms: TRANSFER_TIMEOUT_MS });
     }
 
     pub(super) fn check_snapshot_response(

@@ -3,17 +3,17 @@
 //! No new directory founds a cluster here. The first members have done so before the run begins.
 
 use lograft_node::{
-    ClientRequest, ClientResponse, ClientToken, Joiner, RequestError, ResponseBody, Verdict, judge,
+    ClientRequest, ClientResponse, ClientToken, JoinVerdict, Joiner, RequestError, ResponseBody, check_join,
 };
 use lograft_types::{Identity, LogIndex, Member, MemberChange, Membership, NodeId, level};
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::disk::Disk;
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 
 /// How long a member waits for the cluster to pin a new data directory, in milliseconds.
-const PIN_PATIENCE_MS: u64 = 1_000;
+const PIN_TIMEOUT_MS: u64 = 1_000;
 
 impl World<'_> {
     /// Gives a machine that is off an empty disk, and starts it. Keeps the old disk for the checks, because
@@ -29,11 +29,11 @@ impl World<'_> {
         self.buried.push((before.node, std::mem::replace(&mut machine.disk, disk)));
         machine.incarnation = incarnation;
         machine.added_index = LogIndex::ZERO;
-        machine.life += 1;
+        machine.generation += 1;
         machine.disk_is_full = false;
         (machine.is_used, machine.is_new) = (true, true);
         let in_us = self.mischief.below(self.scenario.downtime_us);
-        self.plan(in_us, Happening::AskToJoin { at, incarnation });
+        self.plan(in_us, SimEvent::AskToJoin { at, incarnation });
     }
 
     fn asks(&self, at: usize, incarnation: u64) -> bool {
@@ -47,8 +47,8 @@ impl World<'_> {
             return;
         }
         let again_us = self.timing.between(ELECTION_US / 4, ELECTION_US);
-        self.plan(again_us, Happening::AskToJoin { at, incarnation });
-        let others = (0..self.machines.len()).filter(|&other| other != at && !self.is_apart(at, other));
+        self.plan(again_us, SimEvent::AskToJoin { at, incarnation });
+        let others = (0..self.machines.len()).filter(|&other| other != at && !self.is_partitioned(at, other));
         let others: Vec<_> = others.filter(|&other| self.machines[other].node.is_some()).collect();
         let asked = if others.is_empty() { None } else { Some(self.timing.pick(&others)) };
         // Once the faults are over, it asks the leader, which knows who is awaited.
@@ -59,22 +59,28 @@ impl World<'_> {
         };
         let (name, cluster) = (self.machines[at].name.clone(), self.machines[at].identity.cluster);
         let committed = node.committed_members().clone();
-        let verdict = judge(cluster, &committed, Joiner { name: &name, incarnation, would_found: None });
+        let verdict =
+            check_join(cluster, &committed, Joiner { name: &name, incarnation, bootstrap_cluster: None });
         self.note(|| format!("n{} asks n{} to join: {verdict:?}", at + 1, asked + 1));
         match verdict {
-            Verdict::Known => self.let_in(at, incarnation, committed),
-            Verdict::Awaited => {
+            JoinVerdict::Known => self.admit(at, incarnation, committed),
+            JoinVerdict::Awaited => {
                 let token = ClientToken(self.number());
                 let pin = MemberChange::Pin { name, incarnation, feature_level: level::CURRENT };
                 self.checks.change_asked(std::slice::from_ref(&pin));
-                self.put_question(asked, token, ClientRequest::ChangeMembers(vec![pin]), PIN_PATIENCE_MS);
+                self.send_client_request(
+                    asked,
+                    token,
+                    ClientRequest::ChangeMembers(vec![pin]),
+                    PIN_TIMEOUT_MS,
+                );
                 self.pins.insert(token, (at, incarnation));
             }
             // The process ends. An operator may start it again.
-            Verdict::Refused(_) => {
+            JoinVerdict::Refused(_) => {
                 self.machines[at].is_used = self.faults_are_on && self.mischief.percent(70);
             }
-            Verdict::MayFound => unreachable!("it would found nothing"),
+            JoinVerdict::MayBootstrap => unreachable!("it would found nothing"),
         }
     }
 
@@ -85,13 +91,13 @@ impl World<'_> {
         result: &Result<ClientResponse, RequestError>,
     ) {
         if let Ok(ClientResponse { body: ResponseBody::Members(membership), .. }) = result {
-            self.let_in(at, incarnation, membership.clone());
+            self.admit(at, incarnation, membership.clone());
         }
     }
 
-    fn let_in(&mut self, at: usize, incarnation: u64, membership: Membership) {
+    fn admit(&mut self, at: usize, incarnation: u64, membership: Membership) {
         let in_us = self.timing.below(5_000);
-        self.plan(in_us, Happening::Join { at, incarnation, membership });
+        self.plan(in_us, SimEvent::Join { at, incarnation, membership });
     }
 
     /// A new data directory becomes that of a member.
@@ -106,7 +112,7 @@ impl World<'_> {
         if !self.asks(at, incarnation) {
             return Ok(());
         }
-        let held = self.place_of(member.id).is_some() || self.buried.iter().any(|(id, _)| *id == member.id);
+        let held = self.machine_of(member.id).is_some() || self.buried.iter().any(|(id, _)| *id == member.id);
         ensure!(!held, "n{} joins as {}, which was another directory's id", at + 1, member.id);
         self.note(|| format!("n{} joins as {}, added by {}", at + 1, member.id, member.added_index));
         let voters = membership.members.iter().filter(|other| membership.voters.contains(&other.id));

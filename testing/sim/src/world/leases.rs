@@ -4,9 +4,9 @@ use lograft_kv::Command;
 use lograft_node::{ClientRequest, ClientToken};
 use lograft_types::LeaseId;
 
-use super::faults::Fall;
-use super::settle::PATIENCE;
-use super::{PATIENT_MS, World};
+use super::faults::Crash;
+use super::settle::SETTLE_TIMEOUTS;
+use super::{LONG_TIMEOUT_MS, World};
 use crate::holders::{Holders, MAX_TTL_MS};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
@@ -40,7 +40,7 @@ impl World<'_> {
         let (leader, token) = (self.wait_for_a_serving_leader()?, ClientToken(self.number()));
         let earliest_us = self.now_us + ttl_us;
         let grant = Command::Grant { lease, ttl_ms: ttl_us / 1000, label: None };
-        self.put_question(leader, token, ClientRequest::Write(grant), PATIENT_MS);
+        self.send_client_request(leader, token, ClientRequest::Write(grant), LONG_TIMEOUT_MS);
         self.answer_all()?;
         // The first term does not count, and the others by at least half.
         let max_terms = 1 + self.longest_lease_us(ttl_us).div_ceil(SHORT_TERM_US / 2);
@@ -55,7 +55,7 @@ impl World<'_> {
                 self.step()?;
             }
             if self.mischief.percent(50) {
-                self.fall(leader, Fall::Kill);
+                self.crash(leader, Crash::Kill);
                 self.start(leader)?;
             } else {
                 self.note(|| format!("n{} is frozen", leader + 1));
@@ -72,7 +72,7 @@ impl World<'_> {
 
     /// Runs until a leader that is not frozen has applied an entry of its own term, and returns its machine.
     fn wait_for_a_serving_leader(&mut self) -> Result<usize, Violation> {
-        let until_us = self.now_us + PATIENCE * ELECTION_US;
+        let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
         loop {
             let serves = |at: &usize| {
                 let machine = &self.machines[*at];

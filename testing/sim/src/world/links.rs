@@ -9,10 +9,10 @@ use lograft_node::{AppendRequest, Envelope, Event, PeerRequest, Refusal};
 use lograft_raft::{ReplyTo, RequestVote, Response};
 use lograft_types::{EntryId, Identity, LogIndex, LogWrite, Member, Membership, NodeId};
 
-use super::faults::Fall;
+use super::faults::Crash;
 use super::machines::Link;
-use super::{Exchange, Happening, Machine, Sender, World};
-use crate::network::{Asker, Body, Packet};
+use super::{Exchange, Machine, Sender, SimEvent, World};
+use crate::network::{Body, Packet, Requester};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 
@@ -24,7 +24,7 @@ impl World<'_> {
 
     /// Whether a node looks for this peer where it is.
     fn finds(&self, at: usize, to: NodeId) -> bool {
-        let far = self.place_of(to).map(|far| &self.machines[far].url);
+        let far = self.machine_of(to).map(|far| &self.machines[far].url);
         let link = self.machines[at].links.get(&to);
         link.zip(far).is_some_and(|(link, url)| link.urls.contains(url))
     }
@@ -58,37 +58,40 @@ impl World<'_> {
         self.note(|| format!("n{} moves to {url}", at + 1));
         self.machines[at].url = url;
         if self.machines[at].node.is_some() {
-            self.fall(at, Fall::Kill);
+            self.crash(at, Crash::Kill);
         }
     }
 
     /// Ends a link. Requests that were forwarded to this peer are lost.
     fn end_link(&mut self, at: usize, peer: NodeId) {
-        let (this, far) = (self.id(at), self.place_of(peer));
-        let is_lost = |happening: &Happening| match happening {
-            Happening::Deliver(Packet { from, to, body: Body::Forward { .. } }) => (*from, *to) == (at, peer),
-            Happening::Deliver(Packet { from, body: Body::ForwardResponse { asker, .. }, .. }) => {
-                Some(*from) == far && asker.node == this
+        let (this, far) = (self.id(at), self.machine_of(peer));
+        let is_lost = |sim_event: &SimEvent| match sim_event {
+            SimEvent::Deliver(Packet { from, to, body: Body::Forward { .. } }) => (*from, *to) == (at, peer),
+            SimEvent::Deliver(Packet { from, body: Body::ForwardResponse { requester, .. }, .. }) => {
+                Some(*from) == far && requester.node == this
             }
             _ => false,
         };
-        let lost: Vec<_> = self.agenda.extract_if(.., |_, happening| is_lost(happening)).collect();
-        let asker_of = |(_, happening)| match happening {
-            Happening::Deliver(packet) => packet.asker(),
+        let lost: Vec<_> = self.agenda.extract_if(.., |_, sim_event| is_lost(sim_event)).collect();
+        let asker_of = |(_, sim_event)| match sim_event {
+            SimEvent::Deliver(packet) => packet.requester(),
             _ => None,
         };
-        let mut askers: Vec<Asker> = lost.into_iter().filter_map(asker_of).collect();
-        let open = self.forwarded.values().filter(|(place, asker)| Some(*place) == far && asker.node == this);
-        askers.extend(open.map(|(_, asker)| *asker));
-        askers.into_iter().for_each(|asker| self.lose_forward(asker));
+        let mut askers: Vec<Requester> = lost.into_iter().filter_map(asker_of).collect();
+        let open = self
+            .forwarded
+            .values()
+            .filter(|(machine, requester)| Some(*machine) == far && requester.node == this);
+        askers.extend(open.map(|(_, requester)| *requester));
+        askers.into_iter().for_each(|requester| self.lose_forward(requester));
         self.end_transfers(at, peer);
     }
 
     fn plan_handshake(&mut self, at: usize, to: NodeId) {
-        let life = self.machines[at].life;
+        let generation = self.machines[at].generation;
         let longest_us = if self.faults_are_on { ELECTION_US / 2 } else { ELECTION_US / 20 };
         let in_us = self.timing.between(100, longest_us);
-        self.plan(in_us, Happening::Handshake { at, life, to });
+        self.plan(in_us, SimEvent::Handshake { at, generation, to });
     }
 
     /// A link was lost. Both ends introduce themselves again once it is back.
@@ -119,34 +122,35 @@ impl World<'_> {
     }
 
     /// A node reaches a peer that it is linked with: both say who they are.
-    pub(super) fn shake_hands(&mut self, at: usize, to: NodeId) -> Result<(), Violation> {
+    pub(super) fn perform_handshake(&mut self, at: usize, to: NodeId) -> Result<(), Violation> {
         if self.machines[at].links.get(&to).is_none_or(|link| link.is_up) {
             return Ok(());
         }
         let is_lost =
             self.faults_are_on && self.timing.percent(self.scenario.loss_percent) || !self.finds(at, to);
-        let reached = self.place_of(to).filter(|&far| !is_lost && far != at && !self.is_apart(at, far));
+        let reached =
+            self.machine_of(to).filter(|&far| !is_lost && far != at && !self.is_partitioned(at, far));
         let Some((far, node)) = reached.and_then(|far| Some((far, self.machines[far].node.as_ref()?))) else {
             self.plan_handshake(at, to);
             return Ok(());
         };
-        let (this, introduction) = (self.id(at), self.machines[at].introduction());
-        let heard = self.machines[at].node.as_ref().map(|node| node.watermark_of(to)).unwrap_or_default();
-        match node.meet(this, &introduction, &heard) {
+        let (this, handshake_info) = (self.id(at), self.machines[at].handshake_info());
+        let watermark = self.machines[at].node.as_ref().map(|node| node.watermark_of(to)).unwrap_or_default();
+        match node.check_handshake(this, &handshake_info, &watermark) {
             Ok(of_this) => {
                 if let Some(link) = self.machines[at].links.get_mut(&to) {
                     link.is_up = true;
                 }
-                let theirs = self.machines[far].introduction();
+                let theirs = self.machines[far].handshake_info();
                 let process = theirs.process();
-                self.notice(far, Event::Handshake { from: this, introduction, watermark: heard });
-                self.notice(at, Event::Handshake { from: to, introduction: theirs, watermark: of_this });
+                self.notice(far, Event::Handshake { from: this, handshake_info, watermark });
+                self.notice(at, Event::Handshake { from: to, handshake_info: theirs, watermark: of_this });
                 self.notice(at, Event::Linked { to, process });
                 return Ok(());
             }
             // A message from its former life arrived only just now.
-            Err(Refusal::RunsTwice { .. }) => {}
-            Err(Refusal::Removed { index, .. }) => self.tell_of_removal(at, index)?,
+            Err(Refusal::DuplicateProcess { .. }) => {}
+            Err(Refusal::Removed { index, .. }) => self.notify_removal(at, index)?,
             Err(refusal) => {
                 return Err(Violation::new(format!("n{} says {refusal} to n{}", far + 1, at + 1)));
             }
@@ -155,17 +159,17 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn is_apart(&self, one: usize, other: usize) -> bool {
+    pub(super) fn is_partitioned(&self, one: usize, other: usize) -> bool {
         self.network.is_cut(one, other) || self.network.is_cut(other, one)
     }
 
     /// A node learns of an event that was noticed outside.
     pub(super) fn learn(&mut self, at: usize, event: Event) {
-        if let Event::Handshake { from, introduction, .. } = &event {
-            self.machines[at].introduced.insert(*from, introduction.added_index);
+        if let Event::Handshake { from, handshake_info, .. } = &event {
+            self.machines[at].handshakes.insert(*from, handshake_info.added_index);
         }
         if let Event::Linked { to, process } = &event {
-            let far = self.place_of(*to).map(|far| self.machines[far].introduction().process());
+            let far = self.machine_of(*to).map(|far| self.machines[far].handshake_info().process());
             if !self.is_linked(at, *to) || far.as_ref() != Some(process) {
                 // The link was lost meanwhile, and the node has heard that already: a real one hears both in order.
                 return;
@@ -179,11 +183,12 @@ impl World<'_> {
         let is_removed = |added_index: &LogIndex| {
             let node = self.machines[at].node.as_ref();
             node.is_some_and(|node| {
-                node.raft().leader() != Some(from) && is_without(node.committed_members(), from, *added_index)
+                node.raft().leader() != Some(from)
+                    && excludes_node(node.committed_members(), from, *added_index)
             })
         };
         match request {
-            PeerRequest::Vote { .. } if self.machines[at].introduced.get(&from).is_some_and(is_removed) => {
+            PeerRequest::Vote { .. } if self.machines[at].handshakes.get(&from).is_some_and(is_removed) => {
                 Sender::Removed
             }
             PeerRequest::Vote { .. }
@@ -195,22 +200,22 @@ impl World<'_> {
 
     /// Checks the response to a request that was not refused. Returns whether anybody receives it.
     pub(super) fn check_answered(&self, exchange: &Exchange, response: &Response) -> Result<bool, Violation> {
-        let Exchange { at, asker, sender, .. } = exchange;
+        let Exchange { at, requester, sender, .. } = exchange;
         match sender {
             Sender::Honest => Ok(true),
             Sender::Removed => {
                 let granted = matches!(response, Response::RequestVote(vote) if vote.granted);
-                ensure!(!granted, "{asker} was removed, and gets a vote of one that knows it");
+                ensure!(!granted, "{requester} was removed, and gets a vote of one that knows it");
                 Ok(true)
             }
             Sender::SecondLeader => {
-                Err(Violation::new(format!("{asker} claims to lead, and gets the response {response:?}")))
+                Err(Violation::new(format!("{requester} claims to lead, and gets the response {response:?}")))
             }
             Sender::Impostor => {
                 let node = self.machines[*at].node.as_ref();
-                let member = node.and_then(|node| node.committed_members().member(*asker));
+                let member = node.and_then(|node| node.committed_members().member(*requester));
                 let is_pinned = member.is_some_and(|member| member.incarnation != 0);
-                ensure!(!is_pinned, "{response:?} answers another directory than that of {asker}");
+                ensure!(!is_pinned, "{response:?} answers another directory than that of {requester}");
                 Ok(false)
             }
         }
@@ -223,12 +228,12 @@ impl World<'_> {
             Refusal::OtherDirectory { .. } | Refusal::Removed { .. }
                 if exchange.sender == Sender::Impostor => {}
             Refusal::SecondLeader { .. } if exchange.sender == Sender::SecondLeader => {}
-            Refusal::Removed { node, index } if *node == exchange.asker => {
+            Refusal::Removed { node, index } if *node == exchange.requester => {
                 if let Some(number) = exchange.transfer {
                     self.fail_transfer(number);
                 }
-                if let Some(to) = self.place_of(*node).filter(|&to| !self.is_apart(exchange.at, to)) {
-                    self.tell_of_removal(to, *index)?;
+                if let Some(to) = self.machine_of(*node).filter(|&to| !self.is_partitioned(exchange.at, to)) {
+                    self.notify_removal(to, *index)?;
                 }
             }
             refusal => return Err(Violation::new(format!("an honest peer was refused: {refusal}"))),
@@ -237,7 +242,7 @@ impl World<'_> {
     }
 
     /// A peer has told a node that it was removed.
-    fn tell_of_removal(&mut self, at: usize, index: LogIndex) -> Result<(), Violation> {
+    fn notify_removal(&mut self, at: usize, index: LogIndex) -> Result<(), Violation> {
         self.refusals_are_due = true;
         self.checks.removed(self.id(at), self.machines[at].added_index, index)?;
         self.notice(at, Event::Removed { index });
@@ -258,7 +263,7 @@ impl World<'_> {
         self.check_turn(at)?;
         self.checks.removed(self.id(at), self.machines[at].added_index, index)?;
         self.machines[at].is_used = self.faults_are_on && self.mischief.percent(20);
-        self.fall(at, Fall::Kill);
+        self.crash(at, Crash::Kill);
         Ok(())
     }
 
@@ -266,7 +271,7 @@ impl World<'_> {
     pub(super) fn give_up(&mut self, at: usize) {
         self.note(|| format!("n{} has an outdated directory, and stops", at + 1));
         self.machines[at].is_used = false;
-        self.fall(at, Fall::Kill);
+        self.crash(at, Crash::Kill);
     }
 
     /// An impostor asks a node for its vote: a directory that has lost everything, under the id of a member that is
@@ -292,7 +297,7 @@ impl World<'_> {
         let envelope = Envelope { cluster, from: candidate, to: this, incarnation };
         let reply_to = ReplyTo(self.number());
         let exchange =
-            Exchange { at, asker: candidate, named: None, transfer: None, sender: Sender::Impostor };
+            Exchange { at, requester: candidate, named: None, transfer: None, sender: Sender::Impostor };
         self.exchanges.insert(reply_to, exchange);
         let request = PeerRequest::Vote { candidate, vote };
         self.post(at, Event::PeerRequest { envelope, reply_to, request });
@@ -317,14 +322,14 @@ impl World<'_> {
         };
         let reply_to = ReplyTo(self.number());
         let exchange =
-            Exchange { at, asker: leader, named: None, transfer: None, sender: Sender::SecondLeader };
+            Exchange { at, requester: leader, named: None, transfer: None, sender: Sender::SecondLeader };
         self.exchanges.insert(reply_to, exchange);
         self.post(at, Event::PeerRequest { envelope, reply_to, request: PeerRequest::Append(heartbeat) });
     }
 }
 
 /// Whether this is a final configuration without a node that was added before it.
-fn is_without(committed: &Membership, node: NodeId, added_index: LogIndex) -> bool {
+fn excludes_node(committed: &Membership, node: NodeId, added_index: LogIndex) -> bool {
     let is_final = committed.index > LogIndex::ZERO && committed.outgoing.is_empty();
     is_final && added_index <= committed.index && committed.member(node).is_none()
 }

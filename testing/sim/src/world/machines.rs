@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 
 use lograft_kv::{Change, Window};
-use lograft_node::{Event, Introduction, Node};
+use lograft_node::{Event, HandshakeInfo, Node};
 use lograft_types::{Identity, LogIndex, Membership, NodeId, Revision, level};
 
-use super::{Append, Happening, World};
+use super::{Append, SimEvent, World};
 use crate::Violation;
 use crate::checks::configurations::{is_voter, voter_sets};
 use crate::disk::Disk;
@@ -36,13 +36,13 @@ pub(crate) struct Machine {
     /// The data directory is new: it asks whether it may join.
     pub(super) is_new: bool,
     /// The disk has lost entries that its node had acknowledged.
-    pub(super) has_forgotten: bool,
+    pub(super) has_lost_entries: bool,
     /// The peers that its node is linked with.
     pub(super) links: BTreeMap<NodeId, Link>,
     /// The nodes that have introduced themselves to its node in this life, with the index of the entry that added each.
-    pub(super) introduced: BTreeMap<NodeId, LogIndex>,
+    pub(super) handshakes: BTreeMap<NodeId, LogIndex>,
     /// Goes up by one with each start.
-    pub(crate) life: u64,
+    pub(crate) generation: u64,
     /// `None` while the node is down.
     pub(crate) node: Option<Node>,
     /// The latest changes of its map, for those who watch it.
@@ -91,10 +91,10 @@ impl Machine {
             added_index: LogIndex::ZERO,
             is_used: false,
             is_new: false,
-            has_forgotten: false,
+            has_lost_entries: false,
             links: BTreeMap::new(),
-            introduced: BTreeMap::new(),
-            life: 0,
+            handshakes: BTreeMap::new(),
+            generation: 0,
             node: None,
             window: Window::new(0, Revision::EMPTY_STORE),
             mailbox: Vec::new(),
@@ -115,7 +115,7 @@ impl Machine {
     }
 
     /// Its node has applied changes. `replaced`: before them, it has taken over a map at this revision.
-    pub(super) fn tell_changes(&mut self, replaced: Option<Revision>, changes: Vec<Change>) {
+    pub(super) fn publish_changes(&mut self, replaced: Option<Revision>, changes: Vec<Change>) {
         if let Some(present) = replaced {
             self.window.restart(present);
         }
@@ -123,22 +123,22 @@ impl Machine {
     }
 
     /// What its node says about itself.
-    pub(super) fn introduction(&self) -> Introduction {
-        Introduction {
+    pub(super) fn handshake_info(&self) -> HandshakeInfo {
+        HandshakeInfo {
             name: self.name.clone(),
             client_urls: Vec::new(),
             peer_urls: vec![self.url.clone()],
             feature_level: level::CURRENT,
             incarnation: self.incarnation,
             added_index: self.added_index,
-            run_id: self.life + 1,
+            run_id: self.generation + 1,
             has_peer_tls: true,
         }
     }
 }
 
 /// The machine that holds this node now, if one does.
-pub(super) fn place_in(machines: &[Machine], id: NodeId) -> Option<usize> {
+pub(super) fn machine_in(machines: &[Machine], id: NodeId) -> Option<usize> {
     machines.iter().position(|machine| machine.identity.node == id)
 }
 
@@ -149,8 +149,8 @@ impl World<'_> {
     }
 
     /// The machine that holds this node now, if one does.
-    pub(super) fn place_of(&self, id: NodeId) -> Option<usize> {
-        place_in(&self.machines, id)
+    pub(super) fn machine_of(&self, id: NodeId) -> Option<usize> {
+        machine_in(&self.machines, id)
     }
 
     /// The committed configuration. In a settled cluster no log holds a later one.
@@ -172,8 +172,8 @@ impl World<'_> {
 
     /// How many voters may be missing, whichever they are, without the loss of a majority.
     pub(super) fn minority(&self) -> usize {
-        let most = voter_sets(self.configuration()).map(|set| (set.len() - 1) / 2).min();
-        most.expect("there is always a set of voters")
+        let limit = voter_sets(self.configuration()).map(|set| (set.len() - 1) / 2).min();
+        limit.expect("there is always a set of voters")
     }
 
     /// Starts a node with what its disk recovers.
@@ -192,7 +192,7 @@ impl World<'_> {
         }
         self.recoveries += 1;
         let opened = self.machines[at].disk.open();
-        let (database, recovered, report) =
+        let (snapshot, recovered, report) =
             opened.map_err(|violation| Violation::new(format!("n{}: {violation}", at + 1)))?;
         if self.mischief.percent(self.scenario.bit_flip_percent) && !report.disk_full {
             let seed = self.mischief.seed();
@@ -202,21 +202,21 @@ impl World<'_> {
         let last = recovered.entries.last().map(|entry| entry.id);
         self.note(|| format!("n{} starts with {:?}, last {last:?}", at + 1, recovered.hard_state));
         let config = self.config(at);
-        self.checks.map("a database file", &database.store)?;
-        let window = Window::new(self.scenario.window_bytes, database.store.revision());
+        self.checks.map("a database file", &snapshot.store)?;
+        let window = Window::new(self.scenario.window_bytes, snapshot.store.revision());
         let machine = &mut self.machines[at];
         machine.window = window;
         machine.ticks = 0;
-        machine.node = Some(Node::new(config, database, recovered, &report));
-        let life = machine.life;
-        self.checks.born(machine.identity.node, machine.incarnation);
+        machine.node = Some(Node::new(config, snapshot, recovered, &report));
+        let generation = machine.generation;
+        self.checks.record_start(machine.identity.node, machine.incarnation);
         let tick_us = TICK_MS * 1000;
         let to_next_us = tick_us - self.now_us % tick_us;
         let in_us = match self.scenario.clock_spread_us {
             0 => to_next_us,
             spread_us => self.timing.below(spread_us),
         };
-        self.plan(in_us, Happening::Tick { at, life });
+        self.plan(in_us, SimEvent::Tick { at, generation });
         Ok(())
     }
 }

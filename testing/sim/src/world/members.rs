@@ -6,8 +6,8 @@
 use lograft_node::{ClientRequest, ClientResponse, ClientToken, ForwardRequest, RequestError, ResponseBody};
 use lograft_types::{ConfiguredMember, EntryKind, LogIndex, MemberChange, NodeId};
 
-use super::faults::Fall;
-use super::{Happening, Machine, World};
+use super::faults::Crash;
+use super::{Machine, SimEvent, World};
 use crate::Violation;
 use crate::checks::configurations::is_voter;
 use crate::ledger::Image;
@@ -48,7 +48,7 @@ impl World<'_> {
         self.checks.change_asked(&changes);
         self.refusals_are_due |= changes.iter().any(|change| matches!(change, MemberChange::Remove { .. }));
         let request = ClientRequest::ChangeMembers(changes.clone());
-        self.put_question(through, token, request, self.scenario.request_timeout_ms);
+        self.send_client_request(through, token, request, self.scenario.request_timeout_ms);
         let since = self.configuration().index;
         self.changes.insert(token, Change { changes, since, starts });
     }
@@ -98,8 +98,8 @@ impl World<'_> {
             {
                 self.note(|| format!("n{} is no member any more, and is stopped", at + 1));
                 self.machines[at].is_used = false;
-                let life = self.machines[at].life;
-                self.plan(1_000, Happening::Stop { at, life });
+                let generation = self.machines[at].generation;
+                self.plan(1_000, SimEvent::Stop { at, generation });
             }
         }
     }
@@ -213,7 +213,7 @@ impl World<'_> {
                 let url = format!("http://{voter}:{number}");
                 // Some operators mistype the address, or never move the machine.
                 let moves = self.mischief.percent(50) && self.all_others_are_found(voter);
-                if let Some(at) = self.place_of(voter).filter(|_| moves) {
+                if let Some(at) = self.machine_of(voter).filter(|_| moves) {
                     self.move_to(at, url.clone());
                 }
                 let changes = vec![MemberChange::Update { member, peer_urls: vec![url] }];
@@ -227,7 +227,7 @@ impl World<'_> {
     fn all_others_are_found(&self, id: NodeId) -> bool {
         let others = self.configuration().members.iter().filter(|member| member.id != id);
         let is_found = |member: &ConfiguredMember| {
-            let at = self.place_of(member.id).map(|at| &self.machines[at].url);
+            let at = self.machine_of(member.id).map(|at| &self.machines[at].url);
             at.is_none_or(|url| member.peer_urls.contains(url))
         };
         others.into_iter().all(is_found)
@@ -245,7 +245,7 @@ impl World<'_> {
             machine.is_used && machine.is_new && machine.incarnation == member.incarnation
         };
         member.incarnation != 0
-            && !self.place_of(member.id).is_some_and(is_used)
+            && !self.machine_of(member.id).is_some_and(is_used)
             && !self.machines.iter().any(joins)
     }
 
@@ -270,14 +270,14 @@ impl World<'_> {
         }
         let voters = configuration.voters.len();
         // A learner may get its vote just before its loss is noticed.
-        let (left, most) =
+        let (left, limit) =
             if is_voter(configuration, id) { (voters - 1, voters) } else { (voters, voters + 1) };
-        2 * left > most
+        2 * left > limit
     }
 
     pub(super) fn a_change_is_under_way(&self) -> bool {
-        let is_change = |happening: &Happening| {
-            let Happening::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = happening else {
+        let is_change = |sim_event: &SimEvent| {
+            let SimEvent::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = sim_event else {
                 return false;
             };
             matches!(request, ForwardRequest::Change(_))
@@ -296,11 +296,11 @@ impl World<'_> {
         }
         let at = self.mischief.pick(&may_lose);
         if self.machines[at].node.is_some() {
-            self.fall(at, Fall::PowerCut);
+            self.crash(at, Crash::PowerCut);
         }
         self.renew(at);
         let in_us = self.mischief.below(5 * ELECTION_US);
-        self.plan(in_us, Happening::Replace { at });
+        self.plan(in_us, SimEvent::Replace { at });
     }
 
     /// Asks for the removal of a member that has lost its disk, mostly with a new member on the same machine in its
@@ -317,13 +317,13 @@ impl World<'_> {
         }
         self.ask_to_change(changes, vec![at]);
         let in_us = self.mischief.between(ELECTION_US, 5 * ELECTION_US);
-        self.plan(in_us, Happening::Replace { at });
+        self.plan(in_us, SimEvent::Replace { at });
     }
 
     /// Asks for the removal of a voter that will never come back. Returns whether there is one.
     pub(super) fn remove_the_lost(&mut self) -> bool {
         let configuration = self.configuration();
-        let lost = |id: &&NodeId| self.place_of(**id).is_none_or(|at| !self.machines[at].is_used);
+        let lost = |id: &&NodeId| self.machine_of(**id).is_none_or(|at| !self.machines[at].is_used);
         let Some(&id) = configuration.voters.iter().find(lost) else { return false };
         if let Some(leader) = self.newest_leader().filter(|_| !self.a_change_is_under_way()) {
             let changes = vec![MemberChange::Remove { member: id.to_string() }];

@@ -5,14 +5,14 @@ use bytes::Bytes;
 use lograft_node::{ClientToken, ForwardRequest, Node};
 use lograft_raft::Response;
 
-use super::{Happening, Machine, World};
+use super::{Machine, SimEvent, World};
 use crate::network::{Body, Packet};
 use crate::scenario::ELECTION_US;
 use crate::{Violation, ensure};
 use lograft_types::{LeaseId, LogIndex};
 
 /// The longest time without any progress, in election timeouts.
-pub(super) const PATIENCE: u64 = 30;
+pub(super) const SETTLE_TIMEOUTS: u64 = 30;
 /// After this time without progress, a cluster in which no read waits gets more writes.
 const WRITE_AFTER_US: u64 = 2 * ELECTION_US;
 /// The longest time to settle, beside that for the entries which wait already.
@@ -25,18 +25,18 @@ impl World<'_> {
         self.faults_are_on = false;
         self.network.end_faults();
         // Nodes that are about to stop do so now.
-        let is_stop = |happening: &Happening| matches!(happening, Happening::Stop { .. });
-        let stops: Vec<_> = self.agenda.extract_if(.., |_, happening| is_stop(happening)).collect();
-        for (_, happening) in stops {
-            if let Happening::Stop { at, life } = happening
-                && self.lives(at, life)
+        let is_stop = |sim_event: &SimEvent| matches!(sim_event, SimEvent::Stop { .. });
+        let stops: Vec<_> = self.agenda.extract_if(.., |_, sim_event| is_stop(sim_event)).collect();
+        for (_, sim_event) in stops {
+            if let SimEvent::Stop { at, generation } = sim_event
+                && self.is_alive(at, generation)
             {
                 self.stop(at)?;
             }
         }
         for at in 0..self.machines.len() {
             if self.machines[at].flush_will_fail || self.machines[at].disk_stops {
-                self.fall_after_log_failure(at)?;
+                self.crash_after_log_failure(at)?;
             }
             let machine = &mut self.machines[at];
             machine.disk_is_slow = false;
@@ -46,8 +46,8 @@ impl World<'_> {
             if machine.node.is_none() && machine.is_used {
                 self.start(at)?;
             } else if machine.turn_planned {
-                let life = machine.life;
-                self.plan(0, Happening::Turn { at, life });
+                let generation = machine.generation;
+                self.plan(0, SimEvent::Turn { at, generation });
             }
             self.free_disk(at);
         }
@@ -69,8 +69,8 @@ impl World<'_> {
         let acknowledged = self.clients.acknowledged;
         let token = ClientToken(self.number());
         let request = self.clients.set(token, Bytes::from_static(b"k0"), None, &self.scenario);
-        self.put_question(at, token, request, PATIENCE * ELECTION_US / 1000);
-        let until_us = self.now_us + PATIENCE * ELECTION_US;
+        self.send_client_request(at, token, request, SETTLE_TIMEOUTS * ELECTION_US / 1000);
+        let until_us = self.now_us + SETTLE_TIMEOUTS * ELECTION_US;
         while self.clients.waits(token) {
             ensure!(self.now_us < until_us, "a write through n{} is not answered", at + 1);
             self.step()?;
@@ -83,8 +83,8 @@ impl World<'_> {
         // With the smallest messages, each entry takes a round trip of its own.
         let end_us = self.now_us + LONGEST_US + self.backlog() * ELECTION_US / 2;
         // Requests that will never be answered end with their timeout.
-        let patience_us = PATIENCE * ELECTION_US + self.scenario.request_timeout_ms * 1000;
-        let mut patient_until_us = self.now_us + patience_us;
+        let timeout_us = SETTLE_TIMEOUTS * ELECTION_US + self.scenario.request_timeout_ms * 1000;
+        let mut deadline_us = self.now_us + timeout_us;
         let mut write_at_us = self.now_us + WRITE_AFTER_US;
         let mut before = self.progress();
         let begun_us = self.now_us;
@@ -96,14 +96,14 @@ impl World<'_> {
             }
             if self.progress() != before {
                 before = self.progress();
-                patient_until_us = self.now_us + patience_us;
+                deadline_us = self.now_us + timeout_us;
                 write_at_us = self.now_us + WRITE_AFTER_US;
             }
             if self.now_us >= write_at_us && !self.clients.a_read_waits() {
                 write_at_us = self.now_us + WRITE_AFTER_US;
-                self.life_goes_on();
+                self.keep_writing();
             }
-            ensure!(self.now_us < patient_until_us.min(end_us), "the cluster does not settle: {what}");
+            ensure!(self.now_us < deadline_us.min(end_us), "the cluster does not settle: {what}");
             // A check at each step would cost more than the run. Heartbeats are in step, so the interval must not match
             // their rhythm; otherwise each check would find the same one in flight.
             for _ in 0..23 {
@@ -115,12 +115,12 @@ impl World<'_> {
 
     /// Clients write through the leader. A patient client whose entry was lost with its leader learns of that once
     /// another entry is committed at the same index. A leader that was cut off may have had many such entries.
-    fn life_goes_on(&mut self) {
+    fn keep_writing(&mut self) {
         let Some(at) = self.newest_leader() else { return };
         for _ in 0..30 {
             let token = ClientToken(self.number());
             let request = self.clients.set(token, Bytes::from_static(b"unread"), None, &self.scenario);
-            self.put_question(at, token, request, PATIENCE * ELECTION_US / 1000);
+            self.send_client_request(at, token, request, SETTLE_TIMEOUTS * ELECTION_US / 1000);
         }
     }
 
@@ -184,8 +184,8 @@ impl World<'_> {
         }
         // A vote from before this leader's election could still make its candidate campaign. A real link waits for a
         // vote no longer than an election timeout.
-        let is_a_vote = |happening: &Happening| {
-            let Happening::Deliver(Packet { body: Body::Response { response, .. }, .. }) = happening else {
+        let is_a_vote = |sim_event: &SimEvent| {
+            let SimEvent::Deliver(Packet { body: Body::Response { response, .. }, .. }) = sim_event else {
                 return false;
             };
             matches!(response, Response::RequestVote(_))
@@ -194,8 +194,8 @@ impl World<'_> {
             return Some("a vote is on its way".to_owned());
         }
         // Its client may have given up long ago.
-        let is_a_handover = |happening: &Happening| {
-            let Happening::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = happening else {
+        let is_a_handover = |sim_event: &SimEvent| {
+            let SimEvent::Deliver(Packet { body: Body::Forward { request, .. }, .. }) = sim_event else {
                 return false;
             };
             matches!(request, ForwardRequest::HandOver(_))
@@ -213,7 +213,7 @@ impl World<'_> {
     fn in_transition(&self) -> Option<String> {
         let configuration = self.configuration();
         for member in &configuration.members {
-            let at = self.place_of(member.id).filter(|&at| self.machines[at].is_used);
+            let at = self.machine_of(member.id).filter(|&at| self.machines[at].is_used);
             let is_voter = configuration.voters.contains(&member.id);
             if at.is_none() && is_voter {
                 return Some(format!("{} is lost, and must go", member.name));
@@ -267,6 +267,6 @@ impl World<'_> {
             let refused = node.status().refused_messages;
             ensure!(refused == 0 || self.refusals_are_due, "n{} refused {refused} messages", at + 1);
         }
-        self.watchers.hear_everything(&self.machines, &self.members(), model)
+        self.watchers.drain_all(&self.machines, &self.members(), model)
     }
 }

@@ -137,17 +137,17 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "kept").await;
     let plain = "/v1/kv/k";
-    let of_match = |tag: &str| {
+    let if_match_error = |tag: &str| {
         format!("If-Match is {tag}, but of a write it must be * (the key exists) or one ETag, such as \"5\"")
     };
     let only_star = "If-None-Match is \"2\", but of a write it can only be * (no such key)".to_owned();
     for (path, headers, message) in [
-        (plain, &[("if-match", "\"2\", \"3\"")][..], of_match("\"2\", \"3\"")),
-        (plain, &[("if-match", "W/\"2\"")], of_match("W/\"2\"")),
-        (plain, &[("if-match", "2")], of_match("2")),
-        (plain, &[("if-match", "\"0\"")], of_match("\"0\"")),
-        (plain, &[("if-match", "\"02\"")], of_match("\"02\"")),
-        (plain, &[("if-match", "")], of_match("")),
+        (plain, &[("if-match", "\"2\", \"3\"")][..], if_match_error("\"2\", \"3\"")),
+        (plain, &[("if-match", "W/\"2\"")], if_match_error("W/\"2\"")),
+        (plain, &[("if-match", "2")], if_match_error("2")),
+        (plain, &[("if-match", "\"0\"")], if_match_error("\"0\"")),
+        (plain, &[("if-match", "\"02\"")], if_match_error("\"02\"")),
+        (plain, &[("if-match", "")], if_match_error("")),
         (plain, &[("if-none-match", "\"2\"")], only_star),
         (plain, &[("if-match", "\"2\""), ("if-match", "\"2\"")], "if-match is given twice: a write has one condition".into()),
         (plain, &[("if-match", "*"), ("if-none-match", "*")], "a write has one condition, not If-Match and If-None-Match".into()),
@@ -166,7 +166,7 @@ async fn a_condition_that_a_write_cannot_have_is_refused_and_never_ignored() {
 }
 
 #[tokio::test]
-async fn a_write_refuses_what_it_cannot_heed() {
+async fn a_write_rejects_unsupported_headers() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/k", "kept").await;
     let header = |name| format!("the header {name} has no meaning for this request: leave it out");

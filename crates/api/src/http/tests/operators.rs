@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn a_file_is_written_and_streamed_with_its_length_and_name() {
     let dir = tempfile::tempdir().unwrap();
-    let file = lograft_actor::testing::database_file(dir.path(), 30, 20_000);
+    let file = lograft_actor::testing::snapshot_file(dir.path(), 30, 20_000);
     let edge = Edge::connect(&Client::with_file(&file, |_| {}));
     let snapshot = edge.send("POST", "/v1/snapshot", "").await.json();
     assert_eq!((&snapshot["index"], &snapshot["keys"]), (&json!(31), &json!(30)));
@@ -29,7 +29,7 @@ async fn a_file_is_written_and_streamed_with_its_length_and_name() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_file_says_so() {
+async fn a_node_without_a_snapshot_returns_an_error() {
     let edge = Edge::new();
     let message = RequestError::NothingApplied.to_string();
     edge.send("POST", "/v1/snapshot", "").await.assert_error(503, Reason::NodeLagging, &message);
@@ -43,8 +43,8 @@ async fn leadership_moves_by_a_post() {
     assert_eq!(moved.status(), 200);
     assert_eq!(moved.json()["leader_id"], "171");
     assert_eq!(edge.script.seen().pop().unwrap().0, ClientRequest::HandOver { to: None });
-    let nobody = edge.send("POST", "/v1/leader?to=n9", "").await;
-    nobody.assert_error(404, Reason::MemberNotFound, "no member has the name or id \"n9\": there are ");
+    let unknown = edge.send("POST", "/v1/leader?to=n9", "").await;
+    unknown.assert_error(404, Reason::MemberNotFound, "no member has the name or id \"n9\": there are ");
     let error = RequestError::NotHandedOver("n2 has not answered".to_owned());
     edge.script.fail_with(error.clone());
     let refused = edge.send("POST", "/v1/leader", "").await;
@@ -60,7 +60,7 @@ async fn members_are_listed_by_a_get_and_changed_by_a_post() {
     let learner = json!({
         "id": "173", "name": "n3", "peer_urls": ["http://n3:2380"], "client_urls": [], "match_index": 0,
         "progress": "", "learner": true, "leaving": false, "incarnation": "0", "pinned": false, "added_index": 2,
-        "feature_level": 0, "no_auto_promote": false, "losses": 0,
+        "feature_level": 0, "no_auto_promote": false, "data_loss_count": 0,
     });
     assert_eq!(list["members"][2], learner);
     assert_eq!(edge.script.seen().pop().unwrap().0, ClientRequest::Members);
@@ -90,9 +90,9 @@ async fn members_are_listed_by_a_get_and_changed_by_a_post() {
 }
 
 #[tokio::test]
-async fn a_body_that_is_no_list_of_changes_is_told_in_one_line() {
+async fn a_malformed_member_change_gets_a_one_line_error() {
     let edge = Edge::new();
-    for (body, says) in [
+    for (body, fragment) in [
         ("", "EOF while parsing"),
         ("[]", "expected an object"),
         ("{}", "missing field `changes`"),
@@ -107,7 +107,7 @@ async fn a_body_that_is_no_list_of_changes_is_told_in_one_line() {
         let refused = edge.send("POST", "/v1/members", body).await;
         let message = refused.json()["message"].as_str().unwrap().to_owned();
         assert_eq!(refused.status(), 400, "{body}: {message}");
-        assert!(message.contains(says) && !message.contains('\n'), "{body}: {message}");
+        assert!(message.contains(fragment) && !message.contains('\n'), "{body}: {message}");
     }
     let large = edge.send("POST", "/v1/members", "x".repeat((256 << 10) + 1)).await;
     large.assert_error(413, Reason::RequestTooLarge, "the body is 262145 bytes, the limit is 262144");
@@ -120,7 +120,7 @@ async fn a_body_that_is_no_list_of_changes_is_told_in_one_line() {
 }
 
 #[tokio::test]
-async fn probes_tell_a_living_node_from_one_that_serves() {
+async fn probes_distinguish_liveness_from_readiness() {
     let edge = Edge::new();
     for (path, body) in [("/livez", "ok\n"), ("/readyz", "ok\n"), ("/health", "{\"health\":\"true\"}\n")] {
         let answer = edge.get(path).await;

@@ -3,13 +3,13 @@
 use super::*;
 
 /// The next part of a watch.
-async fn heard(stream: &mut axum::body::BodyDataStream) -> String {
+async fn next_event(stream: &mut axum::body::BodyDataStream) -> String {
     let next = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
     String::from_utf8(next.expect("an event").unwrap().unwrap().into()).unwrap()
 }
 
 #[tokio::test]
-async fn a_watch_sends_events_whose_ids_let_it_go_on() {
+async fn a_watch_resumes_from_an_event_id() {
     let edge = Edge::new();
     edge.send("PUT", "/v1/kv/a", "1").await;
     let watch = async |path: &str, last: Option<&str>| {
@@ -23,9 +23,9 @@ async fn a_watch_sends_events_whose_ids_let_it_go_on() {
     assert_eq!(response.headers()[CONTENT_TYPE], "text/event-stream");
     assert_eq!(response.headers()["x-accel-buffering"], "no");
     let mut stream = response.into_body().into_data_stream();
-    assert_eq!(heard(&mut stream).await, "id: 2\n\n", "a browser remembers it, and tells nobody");
+    assert_eq!(next_event(&mut stream).await, "id: 2\n\n", "a browser remembers it, and tells nobody");
     edge.send("DELETE", "/v1/kv/a", Body::empty()).await;
-    let event = heard(&mut stream).await;
+    let event = next_event(&mut stream).await;
     let document: Value = serde_json::from_str(event.strip_prefix("id: 3\ndata: ").unwrap()).unwrap();
     assert_eq!(document["complete_revision"], 3);
     let kv = json!({"key": "a", "create_revision": 0, "mod_revision": 3, "version": 0});
@@ -35,15 +35,16 @@ async fn a_watch_sends_events_whose_ids_let_it_go_on() {
     for (path, last) in
         [("/v1/watch?from=4", None), ("/v1/watch?key=a&initial", Some("3")), ("/v1/watch?from=2", Some("3"))]
     {
-        let event = heard(&mut watch(path, last).await.into_body().into_data_stream()).await;
+        let event = next_event(&mut watch(path, last).await.into_body().into_data_stream()).await;
         assert!(event.starts_with("id: 4\ndata: ") && event.matches("\"type\"").count() == 1, "{event}");
     }
-    let initial = heard(&mut watch("/v1/watch?initial", None).await.into_body().into_data_stream()).await;
+    let initial =
+        next_event(&mut watch("/v1/watch?initial", None).await.into_body().into_data_stream()).await;
     assert!(initial.starts_with("id: 4\n") && initial.contains("\"restart\":true"), "{initial}");
     edge.script.close_feed();
-    let end = heard(&mut stream).await;
+    let end = next_event(&mut stream).await;
     // What had changed before the end may still come.
-    let end = if end.starts_with("id: ") { heard(&mut stream).await } else { end };
+    let end = if end.starts_with("id: ") { next_event(&mut stream).await } else { end };
     assert!(end.starts_with("event: error\ndata: {\"code\":\"UNAVAILABLE\""), "{end}");
     assert!(stream.next().await.is_none());
 }

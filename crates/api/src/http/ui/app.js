@@ -2,7 +2,7 @@
 //
 // A token is kept until the tab is closed, and sent in a header: no other site can use it.
 
-const EVERY_MS = 1000;
+const POLL_INTERVAL_MS = 1000;
 const MINUTES = 5;
 const TOKEN = "lograft-token";
 
@@ -19,14 +19,14 @@ function element(name, attributes = {}, ...inside) {
   return made;
 }
 
-class Refusal extends Error {
+class ApiError extends Error {
   constructor(status, message) {
     super(message);
     this.status = status;
   }
 }
 
-async function ask(path, options = {}) {
+async function apiFetch(path, options = {}) {
   const headers = new Headers(options.headers);
   const token = sessionStorage.getItem(TOKEN);
   if (token) headers.set("authorization", `Bearer ${token}`);
@@ -38,15 +38,15 @@ async function ask(path, options = {}) {
     if (isSecureContext) byId("login").hidden = false;
     else document.message = "to use a token, open this page at https://, or on the node's own machine";
   }
-  throw new Refusal(response.status, document.message ?? `the node answered ${response.status}`);
+  throw new ApiError(response.status, document.message ?? `the node answered ${response.status}`);
 }
 
-const json = async (path, options) => (await ask(path, options)).json();
+const json = async (path, options) => (await apiFetch(path, options)).json();
 
-const tell = (id, text) => {
-  const place = byId(id);
-  place.textContent = text;
-  if (id === "problem") place.hidden = !text;
+const setText = (id, text) => {
+  const target = byId(id);
+  target.textContent = text;
+  if (id === "problem") target.hidden = !text;
 };
 
 const sizes = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -67,9 +67,9 @@ const shown = (document, field) => document[field] ?? (document[`${field}64`] ? 
 const history = new Map();
 let before = new Map();
 
-function happened(words) {
+function logEvent(label) {
   const time = new Date().toLocaleTimeString();
-  byId("events").prepend(element("li", {}, element("span", { class: "soft" }, time), ` ${words}`));
+  byId("events").prepend(element("li", {}, element("span", { class: "soft" }, time), ` ${label}`));
   while (byId("events").children.length > 100) byId("events").lastChild.remove();
 }
 
@@ -79,27 +79,27 @@ function compare(nodes, leader) {
   for (const { name, status, error } of nodes) {
     now.set(name, { up: !error, full: status?.disk_full ?? false });
     const was = before.get(name);
-    if (was && was.up !== !error) happened(error ? `${name} does not answer` : `${name} answers again`);
+    if (was && was.up !== !error) logEvent(error ? `${name} does not answer` : `${name} answers again`);
     if (was && status && was.full !== status.disk_full) {
-      happened(status.disk_full ? `the disk of ${name} is full: writes are refused` : `${name} has space again`);
+      logEvent(status.disk_full ? `the disk of ${name} is full: writes are refused` : `${name} has space again`);
     }
   }
   if (before.size) {
-    for (const name of now.keys()) if (name !== "" && !before.has(name)) happened(`${name} is a member now`);
-    for (const name of before.keys()) if (name !== "" && !now.has(name)) happened(`${name} is no member any more`);
+    for (const name of now.keys()) if (name !== "" && !before.has(name)) logEvent(`${name} is a member now`);
+    for (const name of before.keys()) if (name !== "" && !now.has(name)) logEvent(`${name} is no member any more`);
   }
   now.set("", { leader });
-  if (before.get("")?.leader !== leader) happened(leader ? `${leader} leads` : "nobody leads");
+  if (before.get("")?.leader !== leader) logEvent(leader ? `${leader} leads` : "nobody leads");
   before = now;
 }
 
 function chart(name, value, unit) {
   const points = history.get(name) ?? [];
   points.push(value);
-  if (points.length > (MINUTES * 60_000) / EVERY_MS) points.shift();
+  if (points.length > (MINUTES * 60_000) / POLL_INTERVAL_MS) points.shift();
   history.set(name, points);
-  const most = Math.max(...points, 1);
-  const line = points.map((point, at) => `${at},${40 - (38 * point) / most}`).join(" ");
+  const max = Math.max(...points, 1);
+  const line = points.map((point, at) => `${at},${40 - (38 * point) / max}`).join(" ");
   let figure = byId(`chart-${name}`);
   if (!figure) {
     figure = element("figure", { id: `chart-${name}` }, element("figcaption"));
@@ -110,9 +110,9 @@ function chart(name, value, unit) {
     figure.append(svg);
     byId("charts").append(figure);
   }
-  const words = `${name}: ${value.toLocaleString()} ${unit} (most ${most.toLocaleString()})`;
-  figure.firstChild.textContent = words;
-  figure.lastChild.setAttribute("aria-label", words);
+  const label = `${name}: ${value.toLocaleString()} ${unit} (most ${max.toLocaleString()})`;
+  figure.firstChild.textContent = label;
+  figure.lastChild.setAttribute("aria-label", label);
   figure.lastChild.setAttribute("viewBox", `0 0 ${Math.max(points.length - 1, 1)} 40`);
   figure.lastChild.firstChild.setAttribute("points", line);
 }
@@ -140,7 +140,7 @@ function drawCluster({ leader, findings, nodes }) {
   );
   byId("warnings").replaceChildren(...findings.map(({ text }) => element("li", { class: "bad" }, text)));
   compare(nodes, leader);
-  tell(
+  setText(
     "summary",
     `${leader ? `${leader} leads` : "Nobody leads"}; ${up.length} of ${nodes.length} nodes answer`,
   );
@@ -158,15 +158,15 @@ function drawCluster({ leader, findings, nodes }) {
   );
 }
 
-async function look() {
+async function pollCluster() {
   try {
     drawCluster(await json("/v1/cluster"));
-    tell("problem", "");
+    setText("problem", "");
   } catch (error) {
-    tell("problem", error instanceof Refusal ? error.message : "This node does not answer.");
-    if (!(error instanceof Refusal)) tell("summary", "No connection");
+    setText("problem", error instanceof ApiError ? error.message : "This node does not answer.");
+    if (!(error instanceof ApiError)) setText("summary", "No connection");
   }
-  setTimeout(look, EVERY_MS);
+  setTimeout(pollCluster, POLL_INTERVAL_MS);
 }
 
 // --- Keys ------------------------------------------------------------------------------------------------------------
@@ -177,21 +177,21 @@ let prefix = "";
 // When the key in the editor was last changed: 0 if it does not exist, or was not read. And the last revision of which the
 // editor has heard.
 let revision = 0;
-let heard = Infinity;
+let seenRevision = Infinity;
 let hasLease = false;
 
 function drawPath() {
   const parts = prefix.split("/").slice(0, -1);
-  const places = [["all keys", ""], ...parts.map((part, at) => [`${part}/`, `${parts.slice(0, at + 1).join("/")}/`])];
+  const breadcrumbs = [["all keys", ""], ...parts.map((part, at) => [`${part}/`, `${parts.slice(0, at + 1).join("/")}/`])];
   byId("path").replaceChildren(
-    ...places.map(([words, to]) => element("li", {}, element("a", { href: "#keys", onclick: () => open(to) }, words))),
+    ...breadcrumbs.map(([label, to]) => element("li", {}, element("a", { href: "#keys", onclick: () => open(to) }, label))),
   );
 }
 
 function open(to) {
   prefix = to;
   byId("prefix").value = to;
-  tell("listing", "");
+  setText("listing", "");
   drawPath();
   byId("tree").replaceChildren();
   browse("");
@@ -208,7 +208,7 @@ async function browse(startAfter) {
     if (wanted !== prefix) return;
     if (page.error) {
       const hint = page.error.status === 403 && " Open a prefix that you may read.";
-      return tell("listing", page.error.message + (hint || ""));
+      return setText("listing", page.error.message + (hint || ""));
     }
     let folder;
     for (const item of page.kvs) {
@@ -218,8 +218,8 @@ async function browse(startAfter) {
       const isFolder = slash >= 0 && slash < key.length - 1;
       const name = isFolder ? key.slice(0, slash + 1) : key;
       const go = isFolder ? () => open(name) : () => read(name);
-      const words = name.slice(wanted.length) || name;
-      byId("tree").append(element("li", {}, element("a", { href: "#keys", onclick: go }, words)));
+      const label = name.slice(wanted.length) || name;
+      byId("tree").append(element("li", {}, element("a", { href: "#keys", onclick: go }, label)));
       startAfter = isFolder ? `${name}\u{10ffff}` : name;
       folder = isFolder ? name : undefined;
       lines += 1;
@@ -236,32 +236,32 @@ async function read(key) {
   byId("key").value = key;
   try {
     const { kv } = await json(path(key), { headers: { accept: "application/json" } });
-    revision = heard = kv.mod_revision;
+    revision = seenRevision = kv.mod_revision;
     byId("value").value = shown(kv, "value");
     hasLease = Boolean(kv.lease);
     // A text field would change the ends of its lines.
-    letEdit(kv.value64 === undefined && !kv.value.includes("\r"));
-    tell("facts", `Revision ${kv.mod_revision}, version ${kv.version}${kv.lease ? `, lease ${kv.lease}` : ""}`);
-    tell("outcome", "");
-    remember(key, kv.create_revision);
+    setEditable(kv.value64 === undefined && !kv.value.includes("\r"));
+    setText("facts", `Revision ${kv.mod_revision}, version ${kv.version}${kv.lease ? `, lease ${kv.lease}` : ""}`);
+    setText("outcome", "");
+    loadHistory(key, kv.create_revision);
   } catch (error) {
-    forget();
+    resetEditor();
     byId("value").value = "";
-    tell("facts", "");
-    tell("outcome", error.message);
+    setText("facts", "");
+    setText("outcome", error.message);
   }
 }
 
-function letEdit(isText) {
+function setEditable(isText) {
   byId("value").readOnly = byId("save").disabled = !isText;
 }
 
 // Nothing is known of the key in the editor.
-function forget() {
+function resetEditor() {
   revision = 0;
-  heard = Infinity;
+  seenRevision = Infinity;
   hasLease = false;
-  letEdit(true);
+  setEditable(true);
 }
 
 // Writes only if the key is as it was when it was read here. One that was not read must not exist.
@@ -270,13 +270,13 @@ async function write(method, body) {
   const condition = `?if_mod_revision=${revision}${method === "PUT" && hasLease ? "&keep_lease" : ""}`;
   try {
     const done = await json(path(key) + condition, { method, body });
-    heard = done.header.revision;
-    revision = method === "PUT" ? heard : 0;
-    tell("outcome", `${method === "PUT" ? "Saved" : "Deleted"} at revision ${heard}`);
-    tell("facts", method === "PUT" ? `Revision ${revision}` : "");
+    seenRevision = done.header.revision;
+    revision = method === "PUT" ? seenRevision : 0;
+    setText("outcome", `${method === "PUT" ? "Saved" : "Deleted"} at revision ${seenRevision}`);
+    setText("facts", method === "PUT" ? `Revision ${revision}` : "");
   } catch (error) {
     const hint = error.status === 412 ? " It is not as it was read here: read it again." : "";
-    tell("outcome", error.message + hint);
+    setText("outcome", error.message + hint);
   }
 }
 
@@ -291,8 +291,8 @@ byId("editor").addEventListener("submit", (event) => {
 byId("save").addEventListener("click", () => write("PUT", byId("value").value));
 byId("delete").addEventListener("click", () => write("DELETE"));
 byId("key").addEventListener("input", () => {
-  forget();
-  tell("facts", "");
+  resetEditor();
+  setText("facts", "");
 });
 
 // --- Changes, live ---------------------------------------------------------------------------------------------------
@@ -300,8 +300,8 @@ byId("key").addEventListener("input", () => {
 let watching;
 
 // What a watch tells: each event with its id. An EventSource cannot send a token.
-async function* told(query, options) {
-  const response = await ask(`/v1/watch?${new URLSearchParams(query)}`, options);
+async function* watchEvents(query, options) {
+  const response = await apiFetch(`/v1/watch?${new URLSearchParams(query)}`, options);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let rest = ""; ; ) {
     const { value, done } = await reader.read();
@@ -322,29 +322,29 @@ async function follow() {
   while (!mine.signal.aborted) {
     try {
       const headers = last ? { "last-event-id": last } : {};
-      for await (const { id, document } of told({ prefix }, { headers, signal: mine.signal })) {
+      for await (const { id, document } of watchEvents({ prefix }, { headers, signal: mine.signal })) {
         last = id ?? last;
         changed(document);
       }
     } catch (error) {
-      if (error instanceof Refusal && error.status < 500) return;
+      if (error instanceof ApiError && error.status < 500) return;
     }
-    await new Promise((resolve) => setTimeout(resolve, EVERY_MS));
+    await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
   }
 }
 
-let remembering;
+let historyWatch;
 
 // Lists what a key has held, as far as the node remembers it, and goes on with what changes.
-async function remember(key, from) {
-  remembering?.abort();
-  const mine = (remembering = new AbortController());
+async function loadHistory(key, from) {
+  historyWatch?.abort();
+  const mine = (historyWatch = new AbortController());
   byId("history").replaceChildren();
   try {
-    for await (const { document } of told({ key, from }, { signal: mine.signal })) {
+    for await (const { document } of watchEvents({ key, from }, { signal: mine.signal })) {
       for (const { type, kv } of document.events ?? []) {
-        const words = type === "DELETE" ? "deleted" : shown(kv, "value").slice(0, 200);
-        byId("history").prepend(element("li", {}, element("span", { class: "soft" }, `${kv.mod_revision} `), words));
+        const label = type === "DELETE" ? "deleted" : shown(kv, "value").slice(0, 200);
+        byId("history").prepend(element("li", {}, element("span", { class: "soft" }, `${kv.mod_revision} `), label));
       }
     }
   } catch {
@@ -355,10 +355,10 @@ async function remember(key, from) {
 function changed({ events = [] }) {
   for (const { type, kv } of events) {
     const key = shown(kv, "key");
-    const words = type === "DELETE" ? `${key} was deleted` : `${key} = ${shown(kv, "value").slice(0, 200)}`;
-    byId("changes").prepend(element("li", {}, element("span", { class: "soft" }, `${kv.mod_revision} `), words));
-    if (key === byId("key").value && kv.mod_revision > heard) {
-      tell("outcome", "Somebody has changed this key: read it again.");
+    const label = type === "DELETE" ? `${key} was deleted` : `${key} = ${shown(kv, "value").slice(0, 200)}`;
+    byId("changes").prepend(element("li", {}, element("span", { class: "soft" }, `${kv.mod_revision} `), label));
+    if (key === byId("key").value && kv.mod_revision > seenRevision) {
+      setText("outcome", "Somebody has changed this key: read it again.");
     }
   }
   while (byId("changes").children.length > 200) byId("changes").lastChild.remove();
@@ -384,12 +384,12 @@ async function leases() {
   } catch (error) {
     byId("lease-list").replaceChildren(element("li", {}, error.message));
   }
-  setTimeout(leases, 5 * EVERY_MS);
+  setTimeout(leases, 5 * POLL_INTERVAL_MS);
 }
 
 // They come from the metrics: whoever may see the cluster may read those.
 async function quotas() {
-  const metrics = await ask("/metrics").then((response) => response.text()).catch(() => "");
+  const metrics = await apiFetch("/metrics").then((response) => response.text()).catch(() => "");
   const rows = (name) => [...metrics.matchAll(new RegExp(`^${name}\\{(resource="(\\w+)",role="(.*)")\\} (.+)$`, "gm"))];
   const used = new Map(rows("lograft_role_used").map(([, labels, , , value]) => [labels, Number(value)]));
   const lines = rows("lograft_role_quota").map(([, labels, resource, role, value]) => {
@@ -399,16 +399,16 @@ async function quotas() {
   });
   byId("quota-list").replaceChildren(...lines.sort().map((line) => element("li", {}, line)));
   byId("quotas").hidden = !lines.length;
-  setTimeout(quotas, 5 * EVERY_MS);
+  setTimeout(quotas, 5 * POLL_INTERVAL_MS);
 }
 
 byId("backup").addEventListener("click", async () => {
   try {
-    const url = URL.createObjectURL(await (await ask("/v1/backup")).blob());
+    const url = URL.createObjectURL(await (await apiFetch("/v1/backup")).blob());
     element("a", { href: url, download: "lograft-backup.db" }).click();
     setTimeout(() => URL.revokeObjectURL(url), 60_000);
   } catch (error) {
-    tell("problem", error.message);
+    setText("problem", error.message);
   }
 });
 
@@ -420,7 +420,7 @@ byId("login").addEventListener("submit", (event) => {
   open(prefix);
 });
 
-look();
+pollCluster();
 leases();
 quotas();
 open("");

@@ -18,7 +18,7 @@ fn a_transaction_is_written_as_documented() {
 }
 
 #[test]
-fn what_is_wrong_with_a_transaction_is_said() {
+fn transaction_decode_errors_name_the_problem() {
     let with = |success: &str| {
         let json = format!(r#"{{"command":"TXN","compare":[],"success":[{success}],"failure":[]}}"#);
         Command::decode(json.as_bytes()).unwrap_err()
@@ -50,7 +50,7 @@ fn what_is_wrong_with_a_transaction_is_said() {
 }
 
 #[test]
-fn a_transaction_nested_without_end_is_refused() {
+fn a_too_deeply_nested_transaction_is_refused() {
     let json = r#"{"command":"TXN","success":["#.repeat(100_000);
     assert!(matches!(Command::decode(json.as_bytes()), Err(CommandError::Malformed { .. })));
 }

@@ -46,7 +46,7 @@ fn store_of(pairs: &[(&[u8], &[u8])]) -> Store {
 }
 
 #[test]
-fn lines_stand_in_a_fixed_form() {
+fn lines_have_a_fixed_format() {
     let store =
         store_of(&[(b"b", b"say \"hi\"\n"), (b"a", b"old"), (b"a", "é".as_bytes()), (b"\xff", b"\0\0\0\0")]);
     let expected = concat!(
@@ -64,9 +64,9 @@ fn lines_stand_in_a_fixed_form() {
 }
 
 #[test]
-fn deletions_stand_before_the_keys() {
+fn tombstones_come_before_the_keys() {
     let mut store = store_of(&[(b"a", b""), (b"b", b""), (b"\xff", b""), (b"c", b"")]);
-    store.remember_deletions();
+    store.enable_tombstones();
     for key in [&b"b"[..], b"\xff", b"a"] {
         let delete = Command::Delete { key: Bytes::copy_from_slice(key), if_mod_revision: None };
         store.apply_command(store.applied().next(), &delete);
@@ -89,8 +89,8 @@ fn deletions_stand_before_the_keys() {
     let refused = |lines: &[&str]| parse(lines.concat().as_bytes(), 1, &store).expect_err("no store");
     assert_eq!(refused(&[lines[1], lines[0]]), LineError::BlocksOutOfOrder);
     assert_eq!(refused(&[lines[0], lines[4], lines[1]]), LineError::BlocksOutOfOrder);
-    assert_eq!(refused(&[lines[1]]), LineError::Deletions { found: 1 }, "nothing is remembered yet");
-    assert_eq!(refused(&["{\"forgotten\":6}\n", lines[2]]), LineError::Deletions { found: 1 }, "forgotten");
+    assert_eq!(refused(&[lines[1]]), LineError::Tombstones { found: 1 }, "nothing is remembered yet");
+    assert_eq!(refused(&["{\"forgotten\":6}\n", lines[2]]), LineError::Tombstones { found: 1 }, "forgotten");
     let [found, revision] = [9, 8].map(Revision::new);
     assert_eq!(refused(&[lines[0], &later]), LineError::Revision { found, revision });
 }
@@ -107,7 +107,7 @@ fn an_empty_store_has_no_lines() {
 }
 
 #[test]
-fn lines_come_in_portions_of_the_store_as_it_was() {
+fn lines_come_in_chunks_from_a_point_in_time_view() {
     let mut store = Store::new();
     for number in 0..3000 {
         let key = format!("{number:05}");
@@ -175,7 +175,7 @@ fn other_spellings_of_a_line_are_refused() {
 }
 
 #[test]
-fn an_unknown_type_of_line_is_said() {
+fn an_unknown_line_type_is_reported() {
     let good = "{\"key\":\"a\",\"value\":\"b\",\"create_revision\":2,\"mod_revision\":3,\"version\":2}\n";
     let found = error(&format!("{good}{{\"role\":7,\"ttl\":30}}\n"));
     assert_eq!(found, LineError::UnknownType { line: 2, name: "role".to_owned() });
@@ -270,10 +270,10 @@ proptest! {
 
     /// A store survives its lines, whatever bytes it holds and however the lines are cut into blocks.
     #[test]
-    fn a_store_survives_its_lines(history in history(), remembers: bool, block_bytes in 1_usize..2000) {
+    fn a_store_round_trips_through_its_lines(history in history(), remembers: bool, block_bytes in 1_usize..2000) {
         let mut store = Store::new();
         if remembers {
-            store.remember_deletions();
+            store.enable_tombstones();
         }
         for command in &history {
             store.apply_command(store.applied().next(), command);
@@ -282,7 +282,7 @@ proptest! {
         prop_assert_eq!(store.size_bytes(), lines.len() as u64);
         let mut read = parse(&lines, block_bytes, &store).expect("its own lines");
         prop_assert_eq!(read.state_hash(), store.state_hash());
-        prop_assert_eq!(read.hash_anew(), store.state_hash());
+        prop_assert_eq!(read.recompute_hash(), store.state_hash());
         prop_assert_eq!((read.applied(), read.revision()), (store.applied(), store.revision()));
         prop_assert_eq!(all_lines(&read), lines);
         // From here on it behaves like the original.
@@ -296,23 +296,23 @@ proptest! {
 
     /// Lines of every kind survive every boundary between portions and between blocks.
     #[test]
-    fn no_line_is_lost_between_portions_or_blocks(
+    fn no_line_is_lost_between_chunks_or_blocks(
         history in crate::testing::history(),
-        portion_bytes in 0_usize..300,
+        chunk_bytes in 0_usize..300,
         block_bytes in 1_usize..300,
     ) {
         let mut store = Store::new();
-        store.remember_deletions();
+        store.enable_tombstones();
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }
         let (mut lines, mut out) = (store.lines(), Vec::new());
-        while lines.portion(portion_bytes, &mut out) > 0 {}
+        while lines.next_chunk(chunk_bytes, &mut out) > 0 {}
         prop_assert_eq!(out.len() as u64, store.size_bytes());
         prop_assert_eq!(&out, &all_lines(&store));
         let read = parse(&out, block_bytes, &store).expect("its own lines");
         prop_assert_eq!(&read, &store);
-        prop_assert_eq!(read.hash_anew(), store.state_hash());
+        prop_assert_eq!(read.recompute_hash(), store.state_hash());
     }
 
     /// The same pairs have the same lines, whatever happened to other keys before and in whatever order the map grew.
@@ -357,7 +357,7 @@ proptest! {
         byte: u8,
     ) {
         let mut store = Store::new();
-        store.remember_deletions();
+        store.enable_tombstones();
         for command in &history {
             store.apply_command(store.applied().next(), command);
         }

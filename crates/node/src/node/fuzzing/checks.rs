@@ -1,12 +1,12 @@
 //! What must hold after each turn of a node, whatever its peers have said.
 
 use lograft_raft::{AppendResult, Response};
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{EntryId, HardState, LogWrite, Member, Term};
 
 use super::*;
 
-impl Life {
+impl Harness {
     /// The leader of the current term has named these entries as its own.
     pub(super) fn vouch(&mut self, (term, entries): (Term, Vec<EntryId>)) {
         let held = entries.iter().filter(|id| self.log.get(&id.index).is_some_and(|entry| entry.id == **id));
@@ -18,8 +18,8 @@ impl Life {
     }
 
     pub(super) fn check_responses(&mut self, effects: &Effects) {
-        let of_clients = effects.client_responses.iter().map(|(token, _)| token.0);
-        for token in of_clients.chain(effects.forward_responses.iter().map(|(token, _)| token.0)) {
+        let client_tokens = effects.client_responses.iter().map(|(token, _)| token.0);
+        for token in client_tokens.chain(effects.forward_responses.iter().map(|(token, _)| token.0)) {
             assert!(self.open.remove(&token), "a request is answered once");
         }
     }
@@ -32,10 +32,10 @@ impl Life {
             let member = self.node.memberships.members().iter().find(|member| member.id == peer.id);
             member.is_some_and(|member| peer.peer_urls.starts_with(&member.peer_urls))
         };
-        let (members, outsiders): (Vec<_>, Vec<_>) = peers.iter().partition(is_configured);
+        let (members, non_members): (Vec<_>, Vec<_>) = peers.iter().partition(is_configured);
         let others = self.node.memberships.members().iter().filter(|member| member.id != SELF);
         assert_eq!(members.len(), others.count(), "{members:?}");
-        assert!(outsiders.len() <= 1 && outsiders.iter().all(|leader| !leader.peer_urls.is_empty()));
+        assert!(non_members.len() <= 1 && non_members.iter().all(|leader| !leader.peer_urls.is_empty()));
     }
 
     pub(super) fn take_files(&mut self, effects: &Effects) {
@@ -54,13 +54,16 @@ impl Life {
                 "{through} leaves the log: {kept:?}"
             );
             // Only an entry that cannot be read makes the log shorter than two files need.
-            assert!(kept.len() == KEPT_FILES || through >= self.node.snapshots.unreadable(), "{kept:?}");
+            assert!(
+                kept.len() == RETAINED_SNAPSHOTS || through >= self.node.snapshots.unreadable(),
+                "{kept:?}"
+            );
             self.compacted = through;
         }
-        if let Some(newest) = effects.kept_files.as_ref().and_then(|kept| kept.first()) {
+        if let Some(newest) = effects.retained_snapshots.as_ref().and_then(|kept| kept.first()) {
             assert!(self.is_durable(*newest), "older files go before {newest} is durable");
         }
-        if let Some(id) = effects.load_database {
+        if let Some(id) = effects.load_snapshot {
             self.loads.push(id);
         }
         self.has_loaded |=

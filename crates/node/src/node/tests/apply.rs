@@ -6,8 +6,8 @@ use lograft_kv::Selection;
 use super::*;
 
 #[test]
-fn a_waiter_whose_entry_was_replaced_hears_that_it_was_not_applied() {
-    let mut bench = of_three();
+fn a_waiter_whose_entry_was_replaced_fails_as_not_applied() {
+    let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
     let token = bench.ask(set("a", "1"));
@@ -20,8 +20,8 @@ fn a_waiter_whose_entry_was_replaced_hears_that_it_was_not_applied() {
 }
 
 #[test]
-fn a_command_that_the_state_machine_does_not_know_stops_the_node() {
-    let mut bench = of_three();
+fn an_unknown_command_stops_the_node() {
+    let mut bench = three_nodes();
     let unknown = Bytes::from_static(br#"{"command":"SWAP","key":"a","value":"b"}"#);
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry(1, 1, unknown)], 0));
     bench.persist();
@@ -31,7 +31,7 @@ fn a_command_that_the_state_machine_does_not_know_stops_the_node() {
 }
 
 #[test]
-fn what_is_no_longer_in_memory_is_read_back_from_the_log() {
+fn evicted_entries_are_read_back_from_the_log() {
     let stored: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     let recovered = recovered(1, &stored);
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
@@ -44,7 +44,7 @@ fn what_is_no_longer_in_memory_is_read_back_from_the_log() {
 }
 
 #[test]
-fn a_turn_applies_only_so_much_and_asks_for_another() {
+fn a_turn_applies_a_bounded_amount_and_requests_another_turn() {
     let limits = Limits { max_turn_bytes: 300, ..Limits::default() };
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
     let entries: Vec<_> = (1..=9).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
@@ -63,7 +63,7 @@ fn a_turn_applies_only_so_much_and_asks_for_another() {
 }
 
 #[test]
-fn the_log_is_asked_for_nothing_that_it_may_not_have_appended_yet() {
+fn only_durable_entries_are_read_back_from_the_log() {
     let stored: Vec<_> = (1..=3).map(|index| entry(1, index, payload("k", &index.to_string()))).collect();
     let recovered = recovered(1, &stored);
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered, Limits::default());
@@ -78,7 +78,7 @@ fn the_log_is_asked_for_nothing_that_it_may_not_have_appended_yet() {
 }
 
 #[test]
-fn a_turn_lists_only_so_many_keys_and_asks_for_another() {
+fn a_turn_lists_a_bounded_number_of_keys_and_requests_another_turn() {
     let mut bench = alone();
     for number in 0..1000 {
         bench.ask(set(&format!("k{number:03}"), "v"));
@@ -120,7 +120,7 @@ fn committed_entries_that_cannot_be_read_back_stop_the_node() {
 }
 
 #[test]
-fn what_comes_back_from_the_log_instead_of_what_is_committed_stops_the_node() {
+fn reading_back_other_entries_than_the_committed_ones_stops_the_node() {
     let stored: Vec<_> = (1..=2).map(|index| entry(1, index, payload("k", "v"))).collect();
     let instead = [
         ("nothing", vec![]),

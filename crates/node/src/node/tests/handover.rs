@@ -7,7 +7,7 @@ use super::*;
 
 /// n1 of three leads, and both followers have everything.
 fn leading() -> Bench {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.acknowledge(N3);
     bench.messages.clear();
@@ -19,10 +19,10 @@ fn hand_over(to: Option<NodeId>) -> ClientRequest {
 }
 
 /// The node that n1 has told to campaign, if any.
-fn told(bench: &Bench) -> Option<NodeId> {
-    let mut told = bench.messages.iter().filter(|(_, message)| matches!(message, PeerMessage::TimeoutNow(_)));
-    let first = told.next().map(|(to, _)| *to);
-    assert!(told.next().is_none(), "nobody is told twice between two heartbeats");
+fn timeout_now_target(bench: &Bench) -> Option<NodeId> {
+    let mut sent = bench.messages.iter().filter(|(_, message)| matches!(message, PeerMessage::TimeoutNow(_)));
+    let first = sent.next().map(|(to, _)| *to);
+    assert!(sent.next().is_none(), "nobody is told twice between two heartbeats");
     first
 }
 
@@ -46,10 +46,10 @@ fn refusal(bench: &Bench, token: ClientToken) -> &str {
 }
 
 #[test]
-fn who_asks_for_another_leader_is_answered_when_it_leads() {
+fn a_handover_request_is_answered_once_the_successor_leads() {
     let mut bench = leading();
     let token = bench.ask(hand_over(Some(N3)));
-    assert_eq!(told(&bench), Some(N3));
+    assert_eq!(timeout_now_target(&bench), Some(N3));
     bench.ticks(1);
     assert_eq!(bench.response_to(token), None, "nobody has taken over yet");
     take_over(&mut bench, N3);
@@ -59,14 +59,14 @@ fn who_asks_for_another_leader_is_answered_when_it_leads() {
 }
 
 #[test]
-fn without_a_name_the_most_up_to_date_takes_over() {
+fn without_a_target_the_most_up_to_date_voter_takes_over() {
     let mut bench = leading();
     bench.ask(set("a", "1"));
     bench.persist();
     bench.acknowledge(N3);
     bench.messages.clear();
     bench.ask(hand_over(None));
-    assert_eq!(told(&bench), Some(N3), "n2 lacks the last entry");
+    assert_eq!(timeout_now_target(&bench), Some(N3), "n2 lacks the last entry");
 }
 
 #[test]
@@ -83,26 +83,27 @@ fn writes_wait_while_leadership_is_handed_over_and_go_to_the_next_leader() {
     take_over(&mut bench, N2);
     let forward = bench.forwards.pop().expect("the client's write goes to the next leader");
     assert_eq!((forward.to, forward.request), (N2, ForwardRequest::Write(payload("a", "1"))));
-    let of_peer = bench.forward_responses.iter().find(|(answered, _)| *answered == token);
-    let refused = of_peer.map(|(_, response)| response.as_ref().expect_err("it does not lead any more"));
+    let peer_response = bench.forward_responses.iter().find(|(answered, _)| *answered == token);
+    let refused =
+        peer_response.map(|(_, response)| response.as_ref().expect_err("it does not lead any more"));
     assert!(matches!(refused, Some(RequestError::NotLeader { leader: None | Some(N2), .. })), "{refused:?}");
 }
 
 #[test]
-fn writes_in_the_log_are_answered_by_what_the_next_leader_commits() {
+fn writes_in_the_log_get_their_outcome_from_the_next_leaders_commits() {
     let mut bench = leading();
     let token = bench.ask(set("a", "1"));
     bench.persist();
     bench.ask(hand_over(Some(N2)));
-    assert_eq!(told(&bench), None, "n2 lacks the entry");
+    assert_eq!(timeout_now_target(&bench), None, "n2 lacks the entry");
     bench.acknowledge(N2);
-    assert_eq!(told(&bench), Some(N2), "now it has it");
+    assert_eq!(timeout_now_target(&bench), Some(N2), "now it has it");
     take_over(&mut bench, N2);
     assert_eq!(bench.applied(token), Some(Revision::new(2)));
 }
 
 #[test]
-fn reads_go_on_while_leadership_is_handed_over() {
+fn reads_continue_while_leadership_is_handed_over() {
     let mut bench = leading();
     bench.ask(hand_over(Some(N2)));
     let token = bench.ask(get("a", Consistency::Linearizable));
@@ -111,7 +112,7 @@ fn reads_go_on_while_leadership_is_handed_over() {
 }
 
 #[test]
-fn a_leader_goes_on_if_nobody_takes_over() {
+fn a_leader_keeps_leading_if_the_successor_does_not_take_over() {
     let mut bench = leading();
     let token = bench.ask(hand_over(Some(N2)));
     let write = bench.ask(set("a", "1"));
@@ -127,7 +128,7 @@ fn a_leader_goes_on_if_nobody_takes_over() {
 }
 
 #[test]
-fn another_one_may_be_elected_meanwhile() {
+fn another_node_than_the_successor_may_be_elected_during_a_handover() {
     let mut bench = leading();
     let token = bench.ask(hand_over(Some(N2)));
     take_over(&mut bench, N3);
@@ -135,7 +136,7 @@ fn another_one_may_be_elected_meanwhile() {
 }
 
 #[test]
-fn a_refusal_says_what_to_do() {
+fn a_refused_handover_suggests_a_remedy() {
     let mut bench = leading();
     let refused = |bench: &mut Bench, to| {
         let token = bench.ask(hand_over(Some(to)));
@@ -156,7 +157,7 @@ fn a_refusal_says_what_to_do() {
 }
 
 #[test]
-fn a_node_alone_has_nobody_to_hand_over_to() {
+fn a_single_node_has_no_successor() {
     let mut bench = alone();
     let token = bench.ask(hand_over(None));
     assert!(refusal(&bench, token).starts_with("no other voter is running"), "{:?}", bench.error(token));
@@ -168,7 +169,7 @@ fn a_node_alone_has_nobody_to_hand_over_to() {
 
 #[test]
 fn a_follower_asks_the_leader_to_hand_over() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     let token = bench.ask(hand_over(Some(N1)));
     let forward = bench.forwards.pop().expect("it goes to the leader");
@@ -193,14 +194,14 @@ fn a_leader_that_hands_over_answers_the_follower_that_asked() {
 fn a_leader_that_is_about_to_stop_hands_over() {
     let mut bench = leading();
     bench.turn([Event::Leaving]);
-    assert!(told(&bench).is_some());
+    assert!(timeout_now_target(&bench).is_some());
     assert!(bench.node.is_handing_over());
     take_over(&mut bench, N2);
     assert!(!bench.node.is_handing_over());
 }
 
 #[test]
-fn a_successor_that_declines_or_is_gone_holds_nobody_up() {
+fn a_successor_that_declines_or_is_down_does_not_delay_the_handover() {
     let mut bench = leading();
     let term = bench.node.raft().term();
     let first = bench.ask(hand_over(Some(N2)));
@@ -216,21 +217,21 @@ fn a_successor_that_declines_or_is_gone_holds_nobody_up() {
 }
 
 #[test]
-fn a_leader_that_is_about_to_stop_asks_one_after_the_other() {
+fn a_leader_that_is_about_to_stop_tries_each_successor_in_turn() {
     let mut bench = leading();
     let term = bench.node.raft().term();
     bench.turn([Event::Leaving]);
-    assert_eq!(told(&bench), Some(N2));
+    assert_eq!(timeout_now_target(&bench), Some(N2));
     bench.messages.clear();
     bench.respond(N2, Response::TimeoutNow(TimeoutNowResponse { term }));
-    assert_eq!(told(&bench), Some(N3));
+    assert_eq!(timeout_now_target(&bench), Some(N3));
     bench.turn([Event::LinkLost { to: N3 }]);
     assert!(!bench.node.is_handing_over(), "nobody is left");
 }
 
 #[test]
 fn a_node_that_is_about_to_stop_does_not_take_over() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     bench.persist();
     bench.turn([Event::Leaving]);
@@ -245,8 +246,8 @@ fn a_node_that_is_about_to_stop_does_not_take_over() {
 }
 
 #[test]
-fn a_follower_takes_over_when_its_leader_says_so() {
-    let mut bench = of_three();
+fn a_follower_campaigns_on_timeout_now_from_its_leader() {
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), Vec::new(), 0));
     bench.persist();
     let request = TimeoutNow { term: Term::new(1), last: EntryId::ORIGIN };
@@ -261,11 +262,11 @@ fn a_follower_takes_over_when_its_leader_says_so() {
 }
 
 #[test]
-fn a_node_does_not_take_over_on_the_word_of_another_than_its_leader() {
-    let mut bench = of_three();
+fn a_node_ignores_timeout_now_from_a_node_that_is_not_its_leader() {
+    let mut bench = three_nodes();
     let request = TimeoutNow { term: Term::new(1), last: EntryId::ORIGIN };
     let refused = bench.peer(N2, PeerRequest::TimeoutNow { leader: N3, request });
-    assert_eq!(refused, Some(Refusal::SpeaksForAnother { from: N2, named: N3 }));
+    assert_eq!(refused, Some(Refusal::SenderMismatch { from: N2, named: N3 }));
     let request = TimeoutNow { term: Term::ZERO, last: EntryId::ORIGIN };
     assert_eq!(bench.peer(N2, PeerRequest::TimeoutNow { leader: N2, request }), Some(Refusal::TermZero));
     assert_eq!(bench.node.raft().role(), RoleName::Follower);
@@ -274,8 +275,8 @@ fn a_node_does_not_take_over_on_the_word_of_another_than_its_leader() {
 #[test]
 fn a_leader_whose_disk_is_full_hands_over_and_refuses_nothing_meanwhile() {
     let mut bench = leading();
-    bench.room(0, true);
-    assert!(told(&bench).is_some());
+    bench.report_credit(0, true);
+    assert!(timeout_now_target(&bench).is_some());
     let token = bench.ask(set("a", "1"));
     assert_eq!(bench.response_to(token), None, "it goes to the next leader");
     take_over(&mut bench, N2);

@@ -9,7 +9,7 @@ const N4: NodeId = NodeId::new(4);
 
 /// The configuration of entry 2, in which n2's directory is pinned.
 fn pinned() -> Membership {
-    let bench = of_three();
+    let bench = three_nodes();
     let mut membership =
         Membership { index: LogIndex::new(2), ..Membership::first(bench.node.memberships.members()) };
     membership.members[1].incarnation = 22;
@@ -23,7 +23,7 @@ fn holding(index: u64, membership: &Membership) -> Entry {
 
 /// n3 has sent this configuration as entry 2, with this commit index.
 fn with(membership: &Membership, commit: u64) -> Bench {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, membership)], commit));
     bench.persist();
     bench
@@ -36,7 +36,7 @@ fn vote_request(from: NodeId) -> PeerRequest {
 }
 
 fn from(from: NodeId, incarnation: u64) -> Envelope {
-    Envelope { cluster: of_three().node.config.identity.cluster, from, to: N1, incarnation }
+    Envelope { cluster: three_nodes().node.config.identity.cluster, from, to: N1, incarnation }
 }
 
 #[test]
@@ -65,34 +65,34 @@ fn another_directory_under_a_members_name_is_refused_once_its_pin_is_committed()
 }
 
 #[test]
-fn who_means_a_directory_of_another_life_is_not_told_what_this_one_knows() {
-    let members = of_three().node.memberships.members()[..2].to_vec();
+fn a_handshake_for_another_incarnation_is_refused_without_a_watermark() {
+    let members = three_nodes().node.memberships.members()[..2].to_vec();
     let bench = with(&Membership { index: LogIndex::new(2), ..Membership::first(&members) }, 2);
-    let meet = |meant| {
+    let check_handshake = |meant| {
         let watermark = DiskWatermark { incarnation: meant, ..DiskWatermark::default() };
-        bench.node.meet(N3, &Introduction::default(), &watermark).unwrap_err()
+        bench.node.check_handshake(N3, &HandshakeInfo::default(), &watermark).unwrap_err()
     };
     let own = bench.node.config.incarnation;
     for meant in [0, own] {
-        assert!(matches!(meet(meant), Refusal::Removed { .. }), "{meant}");
+        assert!(matches!(check_handshake(meant), Refusal::Removed { .. }), "{meant}");
     }
-    assert_eq!(meet(own + 1), Refusal::OtherLife { name: "n1".to_owned() });
+    assert_eq!(check_handshake(own + 1), Refusal::StaleIncarnation { name: "n1".to_owned() });
     assert_eq!(with(&pinned(), 1).node.watermark_of(N2).incarnation, 0, "the pin may go again");
     assert_eq!(with(&pinned(), 2).node.watermark_of(N2).incarnation, 22);
 }
 
 #[test]
 fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
-    let members = of_three().node.memberships.members()[..2].to_vec();
+    let members = three_nodes().node.memberships.members()[..2].to_vec();
     let mut without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     without_n3.members[0].added_index = LogIndex::new(1);
     let joins_later = |from, added_index| Event::Handshake {
         from,
-        introduction: Introduction { added_index: LogIndex::new(added_index), ..Introduction::default() },
+        handshake_info: HandshakeInfo { added_index: LogIndex::new(added_index), ..HandshakeInfo::default() },
         watermark: DiskWatermark::default(),
     };
     // n2 is the sender, so that n3 is not the leader.
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), holding(2, &without_n3)], 1));
     bench.turn([joins_later(N3, 0)]);
     assert_eq!(bench.peer(N3, vote_request(N3)), None, "the removal is not committed");
@@ -106,9 +106,9 @@ fn a_node_that_is_merely_missing_is_obeyed_and_one_that_was_removed_is_not() {
 
 #[test]
 fn a_leader_that_is_removed_is_obeyed_until_another_leads() {
-    let members = of_three().node.memberships.members()[..2].to_vec();
+    let members = three_nodes().node.memberships.members()[..2].to_vec();
     let without_n3 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.turn([handshake(N3, level::CURRENT)]);
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n3)], 2));
     assert_eq!(bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2)), None);
@@ -117,27 +117,27 @@ fn a_leader_that_is_removed_is_obeyed_until_another_leads() {
 }
 
 #[test]
-fn a_node_that_was_removed_stops_when_it_knows() {
-    let members = of_three().node.memberships.members()[1..].to_vec();
+fn a_node_stops_once_it_learns_of_its_removal() {
+    let members = three_nodes().node.memberships.members()[1..].to_vec();
     let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = with(&without_n1, 1);
     assert_eq!(bench.removed, None, "it may be needed");
     bench.peer(N3, append(N3, 1, (1, 2), Vec::new(), 2));
     assert_eq!(bench.removed, Some(LogIndex::new(2)));
 
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.turn([Event::Removed { index: LogIndex::new(7) }]);
     assert_eq!(bench.removed, Some(LogIndex::new(7)), "a peer knows it");
 
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.node.config.added_index = LogIndex::new(3);
     bench.peer(N3, append(N3, 1, (0, 0), vec![nth(1), holding(2, &without_n1)], 2));
     assert_eq!(bench.removed, None, "a later entry has added it, and comes yet");
 }
 
 #[test]
-fn a_node_that_was_removed_turns_away_everything_but_the_writes_that_have_left_it() {
-    let members = of_three().node.memberships.members()[1..].to_vec();
+fn a_removed_node_rejects_all_requests_except_writes_in_flight() {
+    let members = three_nodes().node.memberships.members()[1..].to_vec();
     let without_n1 = Membership { index: LogIndex::new(2), ..Membership::first(&members) };
     let mut bench = with(&without_n1, 1);
     let (write, read) = (bench.ask(set("k", "v")), bench.ask(get("k", Consistency::Linearizable)));
@@ -156,7 +156,7 @@ fn a_node_that_was_removed_turns_away_everything_but_the_writes_that_have_left_i
 }
 
 #[test]
-fn a_learner_that_never_heard_of_its_own_addition_asks_whether_it_is_a_member() {
+fn a_learner_that_never_received_its_own_addition_asks_whether_it_is_a_member() {
     // Its database file is older than the entry that added it, and the leader has gone silent: it may have been removed.
     let others =
         [N2, N3].map(|id| lograft_types::Member { id, name: format!("n{id}"), peer_urls: Vec::new() });

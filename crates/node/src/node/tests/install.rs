@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use bytes::Bytes;
-use lograft_kv::{AccessChange, Attachment, Command, Once, Op, Role, Selection, Txn};
+use lograft_kv::{AccessChange, Attachment, Command, Op, RequestId, Role, Selection, Txn};
 use lograft_mem_os::MemOs;
 use lograft_raft::{InstallSnapshotResponse, Response};
-use lograft_storage::database::{
-    DatabaseError, DatabaseFile, DatabaseHeader, DatabaseWriter, Lines, Progress, list as database_indexes,
+use lograft_storage::snapshot::{
+    Lines, Progress, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotWriter, list as snapshot_indexes,
 };
 use lograft_types::{EntryId, LeaseId, Member, Revision, Term};
 
@@ -25,18 +25,18 @@ fn receive(bench: &mut Bench, index: u64) {
 }
 
 fn loaded(bench: &mut Bench, index: u64) {
-    bench.turn([Event::DatabaseLoaded { id: info(id(index)).id, store: Ok(Box::new(store_at(index))) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(id(index)).id, store: Ok(Box::new(store_at(index))) }]);
 }
 
 #[test]
-fn those_who_watch_learn_that_the_map_was_replaced() {
-    let mut bench = of_three();
+fn watchers_are_notified_that_the_map_was_replaced() {
+    let mut bench = three_nodes();
     receive(&mut bench, 9);
     bench.persist();
-    assert!(bench.node.present_store().is_none());
+    assert!(bench.node.loaded_store().is_none());
     loaded(&mut bench, 9);
     assert_eq!(bench.replaced, Some(store_at(9).revision()));
-    assert!(bench.node.present_store().is_some());
+    assert!(bench.node.loaded_store().is_some());
 }
 
 fn value(bench: &Bench, token: ClientToken) -> Option<u64> {
@@ -70,7 +70,7 @@ fn answers(bench: &mut Bench) -> Vec<(u64, u64, bool)> {
 
 /// n1 has applied entries 1 to 3 of term 1.
 fn follower() -> Bench {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), (1..=3).map(nth).collect(), 3));
     bench.persist();
     assert_eq!(bench.node.applied(), LogIndex::new(3));
@@ -79,14 +79,14 @@ fn follower() -> Bench {
 }
 
 #[test]
-fn the_old_map_goes_at_once_and_reads_wait_for_the_new_one() {
+fn the_old_map_is_dropped_at_once_and_reads_wait_for_the_new_one() {
     let mut bench = follower();
     let before = bench.node.status();
     receive(&mut bench, 9);
     assert_eq!(bench.node.store().len(), 0);
     let now = bench.node.status();
     assert_eq!((now.applied_index, now.state_hash), (before.applied_index, before.state_hash));
-    assert_eq!(bench.load_database, Some(info(id(9)).id));
+    assert_eq!(bench.load_snapshot, Some(info(id(9)).id));
     assert_eq!(bench.node.unfinished(), Some("a database file being loaded"));
     let get = bench.ask(get("k", Consistency::Serializable));
     let list = bench.ask(list(Consistency::Serializable));
@@ -103,7 +103,7 @@ fn the_old_map_goes_at_once_and_reads_wait_for_the_new_one() {
 }
 
 #[test]
-fn a_linearizable_read_waits_too() {
+fn a_linearizable_read_waits_for_the_new_map() {
     let mut bench = follower();
     receive(&mut bench, 9);
     bench.persist();
@@ -145,36 +145,40 @@ fn entries_are_taken_and_acknowledged_while_the_map_is_loaded() {
 }
 
 #[test]
-fn pitfall_40_an_install_is_acknowledged_and_older_files_go_only_when_its_reset_is_durable() {
+fn pitfall_40_an_install_is_acknowledged_and_older_snapshots_are_removed_only_when_its_reset_is_durable() {
     let mut bench = with_files(&[N1, N2, N3], &[4, 2], (0, 4), 4);
     bench.turn([]);
-    bench.kept_files = None;
+    bench.retained_snapshots = None;
     receive(&mut bench, 9);
     assert_eq!(bench.writes.last().and_then(|write| write.reset), Some(id(9)));
     loaded(&mut bench, 9);
     bench.ticks(200);
     assert_eq!(answers(&mut bench), []);
-    assert_eq!(bench.kept_files, None, "a start may need the older files");
+    assert_eq!(bench.retained_snapshots, None, "a start may need the older files");
     bench.persist();
     assert_eq!(answers(&mut bench), [(2, 9, true)]);
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(9)]), "the log does not reach back to the others");
+    assert_eq!(
+        bench.retained_snapshots,
+        Some(vec![LogIndex::new(9)]),
+        "the log does not reach back to the others"
+    );
 }
 
 #[test]
-fn older_files_stay_until_the_installed_one_is_loaded() {
+fn older_snapshots_stay_until_the_installed_one_is_loaded() {
     let mut bench = with_files(&[N1, N2, N3], &[4, 2], (0, 4), 4);
     bench.turn([]);
-    bench.kept_files = None;
+    bench.retained_snapshots = None;
     receive(&mut bench, 9);
     bench.persist();
     bench.ticks(200);
-    assert_eq!(bench.kept_files, None);
+    assert_eq!(bench.retained_snapshots, None);
     loaded(&mut bench, 9);
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(9)]));
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(9)]));
 }
 
 #[test]
-fn pitfall_39_a_file_whose_last_entry_the_log_holds_leaves_the_rest_of_the_log() {
+fn pitfall_39_a_snapshot_whose_last_entry_the_log_holds_leaves_the_rest_of_the_log() {
     let mut bench = follower();
     bench.peer(N2, append(N2, 1, (1, 3), (4..=8).map(nth).collect(), 3));
     bench.persist();
@@ -188,7 +192,7 @@ fn pitfall_39_a_file_whose_last_entry_the_log_holds_leaves_the_rest_of_the_log()
 
 #[test]
 fn pitfall_37_an_install_brings_the_configuration() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let mut other = membership();
     other.voters.pop();
     other.members.pop();
@@ -203,7 +207,7 @@ fn pitfall_37_an_install_brings_the_configuration() {
 }
 
 #[test]
-fn changes_of_the_members_end_only_once_the_new_map_is_there() {
+fn membership_changes_complete_only_once_the_new_map_is_loaded() {
     let mut bench = follower();
     let later = Membership { index: LogIndex::new(7), ..membership() };
     assert_eq!(bench.peer(N2, install(N2, 2, id(9), Some(later.clone()))), None);
@@ -220,8 +224,8 @@ fn changes_of_the_members_end_only_once_the_new_map_is_there() {
 }
 
 #[test]
-fn pitfall_42_writes_that_an_installed_file_covers_have_an_unknown_outcome() {
-    let mut bench = of_three();
+fn pitfall_42_writes_that_an_installed_snapshot_covers_have_an_unknown_outcome() {
+    let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
     let (covered, later) = (bench.ask(set("a", "1")), bench.ask(set("b", "2")));
@@ -233,7 +237,7 @@ fn pitfall_42_writes_that_an_installed_file_covers_have_an_unknown_outcome() {
     let mut store = Store::new();
     store.skip(LogIndex::new(1));
     store.apply(LogIndex::new(2), &payload("a", "1")).expect("a Set");
-    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
     bench.peer(N2, append(N2, term + 1, (term, 3), Vec::new(), 3));
     bench.persist();
     assert!(bench.applied(later).is_some());
@@ -244,16 +248,16 @@ fn pitfall_41_of_two_installs_in_quick_succession_the_later_one_counts() {
     let mut bench = follower();
     receive(&mut bench, 9);
     receive(&mut bench, 12);
-    assert_eq!(bench.load_database, Some(info(id(12)).id));
+    assert_eq!(bench.load_snapshot, Some(info(id(12)).id));
     let token = bench.ask(get("k", Consistency::Serializable));
     bench.persist();
     loaded(&mut bench, 9);
     assert_eq!((bench.response_to(token), bench.node.store().len()), (None, 0), "a file that was replaced");
-    bench.turn([Event::DatabaseLoaded { id: info(id(9)).id, store: Err("a bad sector".to_owned()) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(id(9)).id, store: Err("a bad sector".to_owned()) }]);
     assert_eq!(bench.halt, None, "nor does it matter that it cannot be read");
     loaded(&mut bench, 12);
     assert_eq!(value(&bench, token), Some(12));
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(12)]));
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(12)]));
     assert_eq!(answers(&mut bench), [(2, 9, true), (2, 12, true)]);
 }
 
@@ -271,20 +275,20 @@ fn entries_that_were_read_back_for_the_old_map_are_ignored() {
 }
 
 #[test]
-fn an_installed_file_that_cannot_be_read_stops_the_node() {
+fn an_installed_snapshot_that_cannot_be_read_stops_the_node() {
     let mut bench = follower();
     receive(&mut bench, 9);
-    bench.turn([Event::DatabaseLoaded { id: info(id(9)).id, store: Err("a bad sector".to_owned()) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(id(9)).id, store: Err("a bad sector".to_owned()) }]);
     let why = "a bad sector".to_owned();
-    assert_eq!(bench.halt, Some(HaltReason::UnreadableDatabase { index: LogIndex::new(9), why }));
+    assert_eq!(bench.halt, Some(HaltReason::UnreadableSnapshot { index: LogIndex::new(9), why }));
 }
 
 #[test]
-fn pitfall_38_a_stale_file_is_answered_without_being_sent() {
+fn pitfall_38_a_stale_snapshot_is_answered_without_being_sent() {
     let mut bench = follower();
     assert_eq!(bench.peer(N2, install(N2, 1, id(3), None)), None);
     assert_eq!(answers(&mut bench), [(1, 3, true)], "n1 has committed that");
-    let wanted = Refusal::FileWanted(LogIndex::new(4));
+    let wanted = Refusal::SnapshotNeeded(LogIndex::new(4));
     assert_eq!(bench.peer(N2, install(N2, 1, id(4), None)), Some(wanted), "it has not committed that");
     bench.peer(N2, append(N2, 2, (1, 3), Vec::new(), 3));
     bench.persist();
@@ -292,18 +296,18 @@ fn pitfall_38_a_stale_file_is_answered_without_being_sent() {
     assert_eq!(answers(&mut bench), [(2, 3, false)], "an old term");
     receive(&mut bench, 2);
     assert_eq!((answers(&mut bench), bench.node.applied()), (vec![(2, 3, true)], LogIndex::new(3)));
-    assert_eq!((bench.load_database, bench.node.store().len()), (None, 1));
+    assert_eq!((bench.load_snapshot, bench.node.store().len()), (None, 1));
 }
 
 #[test]
-fn pitfall_24_a_file_that_no_leader_has_is_refused() {
+fn pitfall_24_an_impossible_snapshot_is_refused() {
     let mut bench = follower();
     let file = |term, index| EntryId::new(Term::new(term), LogIndex::new(index));
     for last in [file(1, 0), file(0, 4), file(3, 4)] {
         let refusal = bench.peer(N2, install(N2, 2, last, Some(membership())));
-        assert!(matches!(refusal, Some(Refusal::NoSequence { .. })), "{last}: {refusal:?}");
+        assert!(matches!(refusal, Some(Refusal::OutOfSequence { .. })), "{last}: {refusal:?}");
     }
-    let of_another = InstallRequest {
+    let mismatched = InstallRequest {
         term: Term::new(2),
         leader: N2,
         file: SnapshotInfo { id: info(id(5)).id, ..info(id(9)) },
@@ -312,7 +316,7 @@ fn pitfall_24_a_file_that_no_leader_has_is_refused() {
     let later = Membership { index: LogIndex::new(10), ..membership() };
     let no_voter = Membership { voters: Vec::new(), ..membership() };
     for request in [
-        PeerRequest::Install(of_another),
+        PeerRequest::Install(mismatched),
         install(N2, 2, id(9), Some(later)),
         install(N2, 2, id(9), Some(no_voter)),
     ] {
@@ -323,7 +327,7 @@ fn pitfall_24_a_file_that_no_leader_has_is_refused() {
 }
 
 #[test]
-fn an_installed_file_answers_clients_that_wait_for_one() {
+fn an_installed_snapshot_answers_clients_that_wait_for_one() {
     let mut bench = Bench::recovered(
         &[N1, N2, N3],
         recovered(0, &[]),
@@ -350,7 +354,7 @@ fn an_installed_file_answers_clients_that_wait_for_one() {
 
 #[test]
 fn the_first_state_of_a_node_may_be_an_installed_one() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     receive(&mut bench, 9);
     let token = bench.ask(ClientRequest::Snapshot);
     bench.persist();
@@ -360,21 +364,21 @@ fn the_first_state_of_a_node_may_be_an_installed_one() {
 }
 
 #[test]
-fn a_file_that_is_older_than_an_installed_one_is_not_kept() {
+fn a_snapshot_that_is_older_than_an_installed_one_is_not_kept() {
     let mut bench = follower();
     let token = bench.ask(ClientRequest::Snapshot);
     receive(&mut bench, 9);
     bench.persist();
     loaded(&mut bench, 9);
     assert!(matches!(bench.response_to(token), Some(Ok(_))));
-    bench.kept_files = None;
+    bench.retained_snapshots = None;
     bench.written();
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(9)]));
-    assert_eq!(bench.node.status().database_index, LogIndex::new(9));
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(9)]));
+    assert_eq!(bench.node.status().snapshot_index, LogIndex::new(9));
 }
 
 #[test]
-fn a_file_that_failed_before_an_install_does_not_count_what_the_install_covers() {
+fn a_snapshot_that_failed_before_an_install_does_not_count_what_the_install_covers() {
     let limits = Limits { snapshot_count: 3, min_snapshot_bytes: 1, ..Limits::default() };
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), limits);
     bench.peer(N2, append(N2, 1, (0, 0), (1..=3).map(nth).collect(), 3));
@@ -391,7 +395,7 @@ fn a_file_that_failed_before_an_install_does_not_count_what_the_install_covers()
 }
 
 #[test]
-fn a_start_applies_what_it_has_read_before_a_leader_is_known() {
+fn startup_applies_recovered_entries_before_a_leader_is_known() {
     let mut bench = with_files(&[N1, N2, N3], &[4], (2, 8), 6);
     bench.turn([]);
     assert_eq!((bench.load, bench.node.applied()), (None, LogIndex::new(6)));
@@ -403,7 +407,7 @@ fn a_start_applies_what_it_has_read_before_a_leader_is_known() {
 }
 
 #[test]
-fn what_a_start_has_read_is_not_believed_when_it_was_replaced() {
+fn recovered_entries_are_not_applied_once_they_were_replaced() {
     let mut bench = with_files(&[N1, N2, N3], &[4], (2, 8), 6);
     let others = vec![entry(2, 7, payload("k", "another"))];
     bench.peer(N2, append(N2, 2, (1, 6), others, 7));
@@ -412,8 +416,8 @@ fn what_a_start_has_read_is_not_believed_when_it_was_replaced() {
 }
 
 #[test]
-fn a_write_that_times_out_while_its_committed_entry_waits_says_so() {
-    let mut bench = of_three();
+fn a_write_that_times_out_before_it_is_applied_reports_that_it_is_committed() {
+    let mut bench = three_nodes();
     bench.elect();
     let term = bench.node.raft().term().get();
     let token = bench.token();
@@ -445,8 +449,8 @@ fn large() -> Store {
     store
 }
 
-fn header(store: &Store) -> DatabaseHeader {
-    DatabaseHeader {
+fn header(store: &Store) -> SnapshotHeader {
+    SnapshotHeader {
         cluster: CLUSTER,
         last: id(store.applied().get()),
         revision: store.revision(),
@@ -457,13 +461,13 @@ fn header(store: &Store) -> DatabaseHeader {
 }
 
 fn lines(store: &Store) -> Lines {
-    database_lines(store.lines())
+    snapshot_lines(store.lines())
 }
 
-fn write(header: DatabaseHeader, lines: Lines) -> DatabaseFile<MemOs> {
+fn write(header: SnapshotHeader, lines: Lines) -> SnapshotFile<MemOs> {
     // Some of these files are wrong, so nothing may check them before they are there.
-    let believe = Box::new(|_: &DatabaseFile<MemOs>, _| Ok(()));
-    let mut writer = DatabaseWriter::new(MemOs::new(), Path::new(DIR), header, lines, believe);
+    let skip_check = Box::new(|_: &SnapshotFile<MemOs>, _| Ok(()));
+    let mut writer = SnapshotWriter::new(MemOs::new(), Path::new(DIR), header, lines, skip_check);
     loop {
         match writer.step().expect("memory does not fail") {
             Progress::More { .. } => {}
@@ -473,27 +477,27 @@ fn write(header: DatabaseHeader, lines: Lines) -> DatabaseFile<MemOs> {
 }
 
 /// What [`load`] and [`verify`] say about a file, which must be the same on any number of threads.
-fn judge(file: &DatabaseFile<MemOs>) -> Result<Store, String> {
-    let judged = [1, 3, 100].map(|threads| {
+fn load_checked(file: &SnapshotFile<MemOs>) -> Result<Store, String> {
+    let results = [1, 3, 100].map(|threads| {
         let (loaded, verified) = (load(file, threads), verify(file, threads));
         let (loaded, verified) =
             (loaded.map_err(|error| error.to_string()), verified.map_err(|error| error.to_string()));
         assert_eq!(loaded.as_ref().err(), verified.as_ref().err(), "{threads} threads");
         loaded
     });
-    let [alone, few, many] = judged;
+    let [alone, few, many] = results;
     assert_eq!(alone.as_ref().err(), few.as_ref().err());
     assert_eq!(alone.as_ref().err(), many.as_ref().err());
     alone
 }
 
 #[test]
-fn a_map_is_read_from_its_file_on_any_number_of_threads() {
+fn a_map_is_read_from_its_snapshot_on_any_number_of_threads() {
     let mut empty = Store::new();
     empty.skip(LogIndex::new(1));
     for store in [empty, store_at(3), large()] {
         let file = write(header(&store), lines(&store));
-        let loaded = judge(&file).expect("a whole file");
+        let loaded = load_checked(&file).expect("a whole file");
         assert_eq!((loaded.applied(), loaded.revision()), (store.applied(), store.revision()));
         assert_eq!((loaded.state_hash(), loaded.len()), (store.state_hash(), store.len()));
         assert_eq!(loaded.size_bytes(), store.size_bytes());
@@ -502,12 +506,13 @@ fn a_map_is_read_from_its_file_on_any_number_of_threads() {
 }
 
 #[test]
-fn a_file_that_is_not_what_its_header_says_is_damaged() {
+fn a_snapshot_that_does_not_match_its_header_is_corrupt() {
     let store = large();
-    let says = |wrong: DatabaseHeader| judge(&write(wrong, lines(&store))).expect_err("it is damaged");
-    let hash = says(DatabaseHeader { state_hash: 7, ..header(&store) });
+    let error_for =
+        |wrong: SnapshotHeader| load_checked(&write(wrong, lines(&store))).expect_err("it is damaged");
+    let hash = error_for(SnapshotHeader { state_hash: 7, ..header(&store) });
     assert!(hash.contains("its state hash is"), "{hash}");
-    let revision = says(DatabaseHeader { revision: Revision::new(20), ..header(&store) });
+    let revision = error_for(SnapshotHeader { revision: Revision::new(20), ..header(&store) });
     assert!(revision.contains("revision"), "{revision}");
 }
 
@@ -523,13 +528,13 @@ fn rotated(store: &Store) -> impl Iterator<Item = Vec<u8>> + Send + 'static {
 }
 
 /// A state with a line of every kind.
-fn of_every_kind() -> Store {
+fn store_with_every_line_kind() -> Store {
     let bytes = Bytes::from_static;
     let set = |key| Command::Set { key: bytes(key), value: bytes(b"v"), if_mod_revision: None };
     let delete = |key| Command::Delete { key: bytes(key), if_mod_revision: None };
     let attached =
         Op::Set { key: bytes(b"held"), value: None, lease: Attachment::To(LeaseId::new(7)), prev_kv: false };
-    let once = |id: &str| Once { id: id.to_owned(), issued: None };
+    let request_id = |id: &str| RequestId { id: id.to_owned(), issued: None };
     let commands = [
         Command::Access(AccessChange::SetRole { name: "reader".to_owned(), role: Role::default() }),
         set(b"a"),
@@ -538,11 +543,11 @@ fn of_every_kind() -> Store {
         Command::Grant { lease: LeaseId::new(7), ttl_ms: 5000, label: None },
         set(b"held"),
         Command::Txn(Txn { success: vec![attached], ..Txn::default() }),
-        Command::Once(once("first"), Box::new(set(b"c"))),
-        Command::Once(once("second"), Box::new(delete(b"b"))),
+        Command::Idempotent(request_id("first"), Box::new(set(b"c"))),
+        Command::Idempotent(request_id("second"), Box::new(delete(b"b"))),
     ];
     let mut store = Store::new();
-    store.remember_deletions();
+    store.enable_tombstones();
     for (command, index) in commands.iter().zip(1..) {
         store.apply_command(LogIndex::new(index), command);
     }
@@ -559,7 +564,7 @@ fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
         Ok(())
     });
     let mut writer =
-        database_writer(os.clone(), Path::new(DIR), DatabaseHeader { keys, ..header(store) }, lines);
+        snapshot_writer(os.clone(), Path::new(DIR), SnapshotHeader { keys, ..header(store) }, lines);
     loop {
         match writer.step() {
             Ok(Progress::More { .. }) => {}
@@ -568,7 +573,7 @@ fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
                 return None;
             }
             Err(error) => {
-                assert_eq!(database_indexes(&os, Path::new(DIR)).expect("memory does not fail"), []);
+                assert_eq!(snapshot_indexes(&os, Path::new(DIR)).expect("memory does not fail"), []);
                 return Some(error.to_string());
             }
         }
@@ -576,8 +581,8 @@ fn written(store: &Store, lines: &[&[u8]]) -> Option<String> {
 }
 
 #[test]
-fn a_file_that_lacks_a_line_of_any_kind_never_gets_its_name() {
-    let store = of_every_kind();
+fn a_snapshot_that_lacks_a_line_of_any_kind_is_never_renamed_to_its_final_name() {
+    let store = store_with_every_line_kind();
     let mut all = Vec::new();
     store.lines().next(&mut all);
     let lines: Vec<&[u8]> = all.split_inclusive(|byte| *byte == b'\n').collect();
@@ -595,19 +600,19 @@ fn a_file_that_lacks_a_line_of_any_kind_never_gets_its_name() {
 }
 
 #[test]
-fn a_file_whose_keys_do_not_rise_from_block_to_block_is_damaged() {
+fn a_snapshot_whose_keys_do_not_rise_from_block_to_block_is_corrupt() {
     let store = large();
     let mut lines = rotated(&store);
     let one_by_one = move |out: &mut Vec<u8>| {
         out.extend(lines.next().into_iter().flatten());
         Ok(())
     };
-    let error = judge(&write(header(&store), Box::new(one_by_one))).expect_err("it is damaged");
+    let error = load_checked(&write(header(&store), Box::new(one_by_one))).expect_err("it is damaged");
     assert!(error.contains("block before"), "{error}");
 }
 
 #[test]
-fn a_file_with_lines_of_a_newer_version_is_refused_as_newer() {
+fn a_snapshot_with_lines_of_a_newer_version_is_refused_as_newer() {
     let store = store_at(3);
     let mut lines = vec![b"{\"quota\":1}\n".to_vec()];
     let mut cursor = store.lines();
@@ -618,22 +623,22 @@ fn a_file_with_lines_of_a_newer_version_is_refused_as_newer() {
         Ok(())
     };
     let file = write(header(&store), Box::new(newer));
-    let error = judge(&file).expect_err("it is refused");
+    let error = load_checked(&file).expect_err("it is refused");
     let reason = "block 0: line 2: unknown type of line \"quota\": use a newer lograft";
     assert!(error.contains("was written by a newer version") && error.ends_with(reason), "{error}");
-    assert!(matches!(load(&file, 1), Err(DatabaseError::Newer { .. })));
+    assert!(matches!(load(&file, 1), Err(SnapshotError::Newer { .. })));
 }
 
 #[test]
 fn pitfall_99_a_bad_sector_is_an_error() {
     let store = large();
     let os = MemOs::new();
-    let mut writer = database_writer(os.clone(), Path::new(DIR), header(&store), lines(&store));
+    let mut writer = snapshot_writer(os.clone(), Path::new(DIR), header(&store), lines(&store));
     let file = loop {
         if let Progress::Done(file) = writer.step().expect("memory does not fail") {
             break file;
         }
     };
     assert!(os.fail_reading(file.path(), 2_000_000..2_004_096));
-    judge(&file).expect_err("it cannot be read");
+    load_checked(&file).expect_err("it cannot be read");
 }

@@ -37,7 +37,7 @@ fn granted(ttl_ms: u64) -> Bench {
 
 /// The leader of three nodes, which has granted a lease.
 fn leader_of_three(ttl_ms: u64) -> Bench {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.ask(grant(ttl_ms));
     bench.persist();
@@ -69,7 +69,7 @@ fn lease_time(bench: &Bench, token: ClientToken) -> Option<Option<LeaseTime>> {
 }
 
 #[test]
-fn a_lease_ends_when_its_time_is_over_and_its_keys_with_it() {
+fn a_lease_expires_after_its_ttl_and_its_keys_are_deleted() {
     let mut bench = granted(1000);
     let attached = Op::Set {
         key: Bytes::from_static(b"k"),
@@ -87,7 +87,7 @@ fn a_lease_ends_when_its_time_is_over_and_its_keys_with_it() {
 }
 
 #[test]
-fn a_keep_alive_gives_a_lease_its_whole_time_again() {
+fn a_keep_alive_restores_the_full_ttl() {
     let mut bench = granted(1000);
     for _ in 0..5 {
         pass(&mut bench, 40);
@@ -103,11 +103,11 @@ fn a_keep_alive_gives_a_lease_its_whole_time_again() {
 
 /// The log was full for a while, so it does not say how much was left before.
 #[test]
-fn nobody_keeps_a_lease_alive_whose_end_is_in_the_log() {
+fn a_lease_whose_revocation_is_in_the_log_cannot_be_kept_alive() {
     let mut bench = granted(1000);
-    bench.room(0, true);
+    bench.report_credit(0, true);
     bench.ticks(110);
-    bench.room(1 << 20, false);
+    bench.report_credit(1 << 20, false);
     bench.ticks(1);
     let token = bench.ask(keep_alive());
     assert_eq!(lease_time(&bench, token), Some(None));
@@ -130,7 +130,7 @@ fn pitfall_122_a_busy_leader_measures_real_time() {
 
 /// The keep-alives that its holders have sent in the meantime are still on their way to the node.
 #[test]
-fn a_process_that_was_stopped_ends_no_lease_when_it_wakes() {
+fn a_paused_process_expires_no_lease_when_it_resumes() {
     let mut bench = granted(1000);
     pass(&mut bench, 33);
     bench.turn([Event::Ticks(100_000)]);
@@ -162,7 +162,7 @@ fn pitfall_108_a_keep_alive_counts_only_after_a_majority_has_confirmed_the_leade
 }
 
 #[test]
-fn pitfall_57_a_node_that_does_not_lead_neither_renews_nor_ends_leases() {
+fn pitfall_57_a_node_that_does_not_lead_neither_renews_nor_expires_leases() {
     let mut bench = leader_of_three(100);
     let term = bench.node.raft().term().get();
     let token = bench.ask(keep_alive());
@@ -190,7 +190,7 @@ fn pitfall_57_a_node_that_does_not_lead_neither_renews_nor_ends_leases() {
 }
 
 #[test]
-fn a_peers_keep_alive_is_answered_or_turned_away() {
+fn a_forwarded_keep_alive_is_answered_or_rejected() {
     let mut bench = leader_of_three(1000);
     let forward = |token| Event::Forwarded {
         token: ForwardToken(token),
@@ -272,7 +272,7 @@ fn many_abandoned_leases_expire_in_short_terms_with_one_checkpoint_each() {
         assert!(terms < 24, "{} leases are left", bench.node.store().lease_count());
         restart(&mut bench);
         for _ in 0..30 {
-            bench.room(1 << 30, false);
+            bench.report_credit(1 << 30, false);
             pass(&mut bench, 1);
         }
         terms += 1;
@@ -352,7 +352,7 @@ fn a_checkpointed_lease_is_kept_alive_on_a_full_disk() {
     restart(&mut bench);
     pass(&mut bench, 5);
     assert!(logged_left_ms(&bench).is_some());
-    bench.room(100 << 10, true);
+    bench.report_credit(100 << 10, true);
     let last = bench.node.raft().last();
     let token = bench.ask(keep_alive());
     assert_eq!(bench.node.raft().last().index, last.index.next(), "the renewal is in the log");
@@ -386,7 +386,7 @@ fn pitfall_57_an_idle_lease_is_checkpointed_and_a_keep_alive_clears_its_deadline
 }
 
 #[test]
-fn what_is_left_of_a_lease_survives_an_ordered_handover() {
+fn the_remaining_ttl_survives_a_graceful_handover() {
     let orders = [
         Event::Client {
             token: ClientToken(1000),
@@ -407,7 +407,7 @@ fn what_is_left_of_a_lease_survives_an_ordered_handover() {
 }
 
 #[test]
-fn a_new_leader_gives_a_lease_what_the_log_says_is_left() {
+fn a_new_leader_resumes_a_lease_from_its_checkpointed_ttl() {
     for (idle_ticks, left_ticks) in [(40, 102), (55, 54)] {
         let mut bench = granted(1000);
         pass(&mut bench, idle_ticks);
@@ -439,12 +439,12 @@ fn a_lease_granted_again_under_the_same_id_has_its_own_time() {
 }
 
 #[test]
-fn on_a_full_disk_leases_wait_for_their_end() {
+fn on_a_full_disk_lease_revocations_wait_for_space() {
     let mut bench = granted(1000);
-    bench.room(0, true);
+    bench.report_credit(0, true);
     bench.ticks(200);
     assert!(exists(&bench));
-    bench.room(PLENTY, false);
+    bench.report_credit(PLENTY, false);
     pass(&mut bench, 1);
     assert!(!exists(&bench));
 }

@@ -5,21 +5,21 @@ use lograft_types::{Member, level};
 use super::*;
 
 /// The bound that the documentation promises.
-const MAX_OUTSIDERS: usize = 16;
+const MAX_NON_MEMBERS: usize = 16;
 
 /// Nodes that are in no configuration here.
 const N4: NodeId = NodeId::new(4);
 const N5: NodeId = NodeId::new(5);
 
-fn says_where(from: NodeId, url: &str) -> Event {
-    let introduction = Introduction {
+fn handshake_with_url(from: NodeId, url: &str) -> Event {
+    let handshake_info = HandshakeInfo {
         name: format!("n{}", from.get()),
         peer_urls: vec![url.to_owned()],
         // Each URL is that of another process.
         run_id: url.bytes().map(u64::from).sum(),
-        ..Introduction::default()
+        ..HandshakeInfo::default()
     };
-    Event::Handshake { from, introduction, watermark: DiskWatermark::default() }
+    Event::Handshake { from, handshake_info, watermark: DiskWatermark::default() }
 }
 
 /// The heartbeat of a leader.
@@ -28,31 +28,31 @@ fn leads(bench: &mut Bench, leader: NodeId, term: u64) {
 }
 
 /// The ids of the peers, if the node has reported them since the last call.
-fn told(bench: &mut Bench) -> Option<Vec<NodeId>> {
+fn reported_peers(bench: &mut Bench) -> Option<Vec<NodeId>> {
     bench.peers.take().map(|peers| peers.into_iter().map(|peer| peer.id).collect())
 }
 
 #[test]
-fn the_first_turn_says_who_the_peers_are_and_later_ones_do_not_repeat_it() {
-    let mut bench = of_three();
+fn the_first_turn_reports_the_peers_and_later_ones_do_not_repeat_them() {
+    let mut bench = three_nodes();
     bench.turn([]);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]));
     bench.ticks(10);
     bench.turn([handshake(N2, level::CURRENT)]);
     leads(&mut bench, N2, 1);
     leads(&mut bench, N3, 2);
-    assert_eq!(told(&mut bench), None, "nothing has changed");
+    assert_eq!(reported_peers(&mut bench), None, "nothing has changed");
 
-    let mut bench = Bench::of(&[N1]);
+    let mut bench = Bench::new(&[N1]);
     bench.turn([]);
-    assert_eq!(told(&mut bench), Some(Vec::new()), "a node alone has no peers");
+    assert_eq!(reported_peers(&mut bench), Some(Vec::new()), "a node alone has no peers");
 }
 
 #[test]
-fn what_changes_in_the_members_is_told_once() {
-    let mut bench = of_three();
+fn a_membership_change_is_reported_once() {
+    let mut bench = three_nodes();
     bench.turn([]);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]));
     let change = |bench: &mut Bench, change: &dyn Fn(&mut Vec<Member>)| {
         let mut members = bench.node.memberships.members().to_vec();
         change(&mut members);
@@ -74,9 +74,9 @@ fn what_changes_in_the_members_is_told_once() {
 
 #[test]
 fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node_leads() {
-    let mut bench = of_three();
-    bench.turn([says_where(N4, "http://n4:1"), says_where(N5, "http://n5:1")]);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "nobody has heard that they lead");
+    let mut bench = three_nodes();
+    bench.turn([handshake_with_url(N4, "http://n4:1"), handshake_with_url(N5, "http://n5:1")]);
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "nobody has heard that they lead");
     leads(&mut bench, N4, 1);
     let peers = bench.peers.take().expect("n4 leads");
     let n4 = Member { id: N4, name: "n4".to_owned(), peer_urls: vec!["http://n4:1".to_owned()] };
@@ -89,25 +89,25 @@ fn pitfall_88_a_leader_that_the_configuration_lacks_is_linked_until_another_node
     bench.turn([Event::StreamLost { from: N4 }]);
     bench.ticks(160);
     assert_eq!(bench.node.raft().leader(), None);
-    assert_eq!(told(&mut bench), None, "n4 may still answer what was forwarded");
+    assert_eq!(reported_peers(&mut bench), None, "n4 may still answer what was forwarded");
 
     leads(&mut bench, N5, 7);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3, N5]));
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3, N5]));
     leads(&mut bench, N2, 8);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]));
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]));
 }
 
 #[test]
-fn the_link_to_a_leader_outside_the_configuration_follows_what_it_says() {
-    let mut bench = of_three();
+fn the_link_to_a_leader_outside_the_configuration_follows_its_handshake() {
+    let mut bench = three_nodes();
     bench.turn([handshake(N4, level::CURRENT)]);
     leads(&mut bench, N4, 1);
-    assert_eq!(told(&mut bench), Some(vec![N2, N3]), "it has announced no URL");
+    assert_eq!(reported_peers(&mut bench), Some(vec![N2, N3]), "it has announced no URL");
     for url in ["http://n4:1", "http://n4:2"] {
-        bench.turn([says_where(N4, url)]);
+        bench.turn([handshake_with_url(N4, url)]);
         assert_eq!(bench.peers.take().map(|peers| peers[2].peer_urls.clone()), Some(vec![url.to_owned()]));
-        bench.turn([says_where(N4, url)]);
-        assert_eq!(told(&mut bench), None, "it says the same again");
+        bench.turn([handshake_with_url(N4, url)]);
+        assert_eq!(reported_peers(&mut bench), None, "it says the same again");
     }
     // It becomes a member, with other URLs than it announces.
     let mut members = bench.node.memberships.members().to_vec();
@@ -122,8 +122,8 @@ fn the_link_to_a_leader_outside_the_configuration_follows_what_it_says() {
 }
 
 #[test]
-fn a_member_is_looked_for_beyond_an_address_that_may_be_wrong() {
-    let mut bench = of_three();
+fn a_member_is_also_dialed_at_fallback_urls() {
+    let mut bench = three_nodes();
     let urls_of_n2 = |bench: &mut Bench| bench.peers.take().map(|peers| peers[0].peer_urls.clone());
     let configure = |bench: &mut Bench, url: &str| {
         let mut members = bench.node.memberships.members().to_vec();
@@ -131,24 +131,24 @@ fn a_member_is_looked_for_beyond_an_address_that_may_be_wrong() {
         bench.set_members(&members);
         bench.turn([]);
     };
-    bench.turn([says_where(N2, "http://n2:1")]);
+    bench.turn([handshake_with_url(N2, "http://n2:1")]);
     bench.peers = None;
     configure(&mut bench, "http://mistyped:1");
     assert_eq!(urls_of_n2(&mut bench).unwrap(), ["http://mistyped:1", "http://n2:1"]);
     configure(&mut bench, "https://n2:1");
     assert_eq!(urls_of_n2(&mut bench).unwrap(), ["https://n2:1"], "never without TLS again");
-    bench.turn([says_where(N2, "https://n2:2")]);
+    bench.turn([handshake_with_url(N2, "https://n2:2")]);
     assert_eq!(urls_of_n2(&mut bench).unwrap(), ["https://n2:1", "https://n2:2"]);
 }
 
 #[test]
-fn a_member_is_looked_for_wherever_its_present_process_has_said() {
-    let mut bench = of_three();
+fn a_member_is_dialed_at_every_url_that_its_current_process_announced() {
+    let mut bench = three_nodes();
     let mut urls_after = |run_id, url: &str| {
-        let introduction =
-            Introduction { peer_urls: vec![url.to_owned()], run_id, ..Introduction::default() };
-        bench.turn([Event::Handshake { from: N2, introduction, watermark: DiskWatermark::default() }]);
-        bench.node.peers.introduction(N2).unwrap().peer_urls.clone()
+        let handshake_info =
+            HandshakeInfo { peer_urls: vec![url.to_owned()], run_id, ..HandshakeInfo::default() };
+        bench.turn([Event::Handshake { from: N2, handshake_info, watermark: DiskWatermark::default() }]);
+        bench.node.peers.handshake_info(N2).unwrap().peer_urls.clone()
     };
     urls_after(1, "http://reached:1");
     assert_eq!(urls_after(1, "http://overtaken:1"), ["http://overtaken:1", "http://reached:1"]);
@@ -156,30 +156,30 @@ fn a_member_is_looked_for_wherever_its_present_process_has_said() {
 }
 
 #[test]
-fn a_leader_outside_the_configuration_that_speaks_tls_is_not_looked_for_without() {
-    let mut bench = of_three();
+fn a_tls_leader_outside_the_configuration_is_never_dialed_without_tls() {
+    let mut bench = three_nodes();
     let peer_urls = vec!["https://n4:1".to_owned(), "http://n4:1".to_owned()];
-    let introduction = Introduction { peer_urls, ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N4, introduction, watermark: DiskWatermark::default() }]);
+    let handshake_info = HandshakeInfo { peer_urls, ..HandshakeInfo::default() };
+    bench.turn([Event::Handshake { from: N4, handshake_info, watermark: DiskWatermark::default() }]);
     leads(&mut bench, N4, 1);
     assert_eq!(bench.peers.take().unwrap().pop().unwrap().peer_urls, ["https://n4:1"]);
 }
 
 #[test]
-fn the_introductions_of_outsiders_are_bounded_and_the_leaders_stays() {
-    let mut bench = of_three();
-    bench.turn([says_where(N2, "http://n2:1"), says_where(N4, "http://n4:1")]);
+fn handshakes_of_non_members_are_bounded_and_the_leaders_is_kept() {
+    let mut bench = three_nodes();
+    bench.turn([handshake_with_url(N2, "http://n2:1"), handshake_with_url(N4, "http://n4:1")]);
     leads(&mut bench, N4, 1);
-    let outsider = |number: u64| NodeId::new(1000 - number);
+    let non_member = |number: u64| NodeId::new(1000 - number);
     for number in 0..200 {
-        bench.turn([says_where(outsider(number), "http://somewhere:1")]);
-        bench.turn([says_where(outsider(0), "http://again:1")]);
+        bench.turn([handshake_with_url(non_member(number), "http://somewhere:1")]);
+        bench.turn([handshake_with_url(non_member(0), "http://again:1")]);
     }
-    let known = |bench: &Bench, id| bench.node.peers.introduction(id).is_some();
+    let known = |bench: &Bench, id| bench.node.peers.handshake_info(id).is_some();
     assert!(known(&bench, N2) && known(&bench, N4), "the members and the leader are no part of the bound");
-    let outsiders: Vec<_> = (0..200).filter(|number| known(&bench, outsider(*number))).collect();
-    let newest: Vec<_> = [0].into_iter().chain(200 - MAX_OUTSIDERS as u64 + 1..200).collect();
-    assert_eq!(outsiders, newest, "those that spoke last are kept");
+    let non_members: Vec<_> = (0..200).filter(|number| known(&bench, non_member(*number))).collect();
+    let newest: Vec<_> = [0].into_iter().chain(200 - MAX_NON_MEMBERS as u64 + 1..200).collect();
+    assert_eq!(non_members, newest, "those that spoke last are kept");
 
     // Members that are removed are outsiders from then on.
     let members = bench.node.memberships.members()[..1].to_vec();
@@ -190,30 +190,29 @@ fn the_introductions_of_outsiders_are_bounded_and_the_leaders_stays() {
 }
 
 #[test]
-fn an_introduction_that_is_too_large_or_odd_is_refused_and_counted() {
-    let mut bench = of_three();
+fn an_oversized_or_malformed_handshake_is_refused_and_counted() {
+    let mut bench = three_nodes();
     let refused = |bench: &Bench| bench.node.status().refused_messages;
-    for (at, url) in ["u".repeat(MAX_INTRODUCTION_BYTES), "http://\u{1b}[2J:1".to_owned()].iter().enumerate()
-    {
-        bench.turn([says_where(N2, url)]);
+    for (at, url) in ["u".repeat(MAX_HANDSHAKE_BYTES), "http://\u{1b}[2J:1".to_owned()].iter().enumerate() {
+        bench.turn([handshake_with_url(N2, url)]);
         assert_eq!(refused(&bench), at as u64 + 1);
-        assert_eq!(bench.node.peers.introduction(N2), None);
+        assert_eq!(bench.node.peers.handshake_info(N2), None);
     }
-    let introduction =
-        Introduction { client_urls: vec![String::new(); MAX_INTRODUCTION_BYTES], ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N2, introduction, watermark: DiskWatermark::default() }]);
+    let handshake_info =
+        HandshakeInfo { client_urls: vec![String::new(); MAX_HANDSHAKE_BYTES], ..HandshakeInfo::default() };
+    bench.turn([Event::Handshake { from: N2, handshake_info, watermark: DiskWatermark::default() }]);
     assert_eq!(refused(&bench), 3);
-    bench.turn([says_where(N2, &"u".repeat(MAX_INTRODUCTION_BYTES / 2))]);
+    bench.turn([handshake_with_url(N2, &"u".repeat(MAX_HANDSHAKE_BYTES / 2))]);
     assert_eq!(refused(&bench), 3);
 }
 
 #[test]
 fn the_status_has_the_client_urls_of_members_only() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     for from in [N2, N4] {
-        let introduction =
-            Introduction { client_urls: vec![format!("http://{from}")], ..Introduction::default() };
-        bench.turn([Event::Handshake { from, introduction, watermark: DiskWatermark::default() }]);
+        let handshake_info =
+            HandshakeInfo { client_urls: vec![format!("http://{from}")], ..HandshakeInfo::default() };
+        bench.turn([Event::Handshake { from, handshake_info, watermark: DiskWatermark::default() }]);
     }
     let members = bench.node.status().members;
     let urls: Vec<_> = members.iter().map(|member| (member.id, member.client_urls.clone())).collect();
@@ -221,9 +220,9 @@ fn the_status_has_the_client_urls_of_members_only() {
 }
 
 #[test]
-fn a_node_with_certificates_also_looks_for_peers_that_speak_tls_meanwhile() {
+fn a_node_with_certificates_also_dials_plaintext_peers_with_tls() {
     for (has_peer_tls, wanted) in [(true, &["http://n2:1", "https://n2:1"][..]), (false, &["http://n2:1"])] {
-        let mut bench = of_three();
+        let mut bench = three_nodes();
         bench.node.config.has_peer_tls = has_peer_tls;
         let mut members = bench.node.memberships.members().to_vec();
         members[1].peer_urls = vec!["http://n2:1".to_owned()];
@@ -235,8 +234,8 @@ fn a_node_with_certificates_also_looks_for_peers_that_speak_tls_meanwhile() {
 }
 
 #[test]
-fn a_leader_that_stays_out_of_reach_is_suspected_until_it_is_found() {
-    let mut bench = of_three();
+fn an_unreachable_leader_is_suspected_until_it_is_linked() {
+    let mut bench = three_nodes();
     let timeout = bench.node.config.raft.election_timeout_ticks;
     let follows_after = |bench: &mut Bench, ticks| {
         for _ in 0..ticks {
@@ -250,20 +249,20 @@ fn a_leader_that_stays_out_of_reach_is_suspected_until_it_is_found() {
     bench.turn([Event::Unreachable { to: N2 }]);
     assert!(follows_after(&mut bench, timeout), "it may just have started");
     assert!(!follows_after(&mut bench, timeout));
-    bench.turn([Event::Linked { to: N2, process: Introduction::default().process() }]);
+    bench.turn([Event::Linked { to: N2, process: HandshakeInfo::default().process() }]);
     assert!(follows_after(&mut bench, 1));
 }
 
 /// Lets ticks pass one by one, each with bytes from these peers.
-fn pass(bench: &mut Bench, ticks: u32, heard: &[NodeId]) {
+fn pass(bench: &mut Bench, ticks: u32, active_peers: &[NodeId]) {
     for _ in 0..ticks {
-        bench.turn(heard.iter().map(|&from| Event::Heard { from }).chain([Event::Ticks(1)]));
+        bench.turn(active_peers.iter().map(|&from| Event::PeerActivity { from }).chain([Event::Ticks(1)]));
     }
 }
 
 #[test]
 fn a_leader_is_suspected_while_nothing_at_all_arrives_from_it() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let timeout = bench.node.config.leader_timeout_ticks();
     leads(&mut bench, N2, 1);
     bench.persist();
@@ -277,8 +276,8 @@ fn a_leader_is_suspected_while_nothing_at_all_arrives_from_it() {
 }
 
 #[test]
-fn a_leader_whose_stream_broke_is_suspected_until_it_is_heard() {
-    let mut bench = of_three();
+fn a_leader_whose_stream_broke_is_suspected_until_data_arrives() {
+    let mut bench = three_nodes();
     leads(&mut bench, N2, 1);
     bench.turn([Event::StreamLost { from: N3 }]);
     assert_eq!(bench.node.raft().leader(), Some(N2));
@@ -289,18 +288,18 @@ fn a_leader_whose_stream_broke_is_suspected_until_it_is_heard() {
 }
 
 #[test]
-fn a_pause_of_the_follower_is_no_silence_of_its_leader() {
-    let mut bench = of_three();
+fn a_paused_follower_does_not_suspect_its_leader() {
+    let mut bench = three_nodes();
     leads(&mut bench, N2, 1);
     bench.turn([Event::Ticks(1_000)]);
     assert_eq!(bench.node.raft().leader(), Some(N2));
 }
 
 #[test]
-fn what_was_forwarded_to_a_leader_is_taken_back_only_if_it_failed_and_was_replaced() {
-    let timeout = of_three().node.config.leader_timeout_ticks();
+fn forwarded_requests_are_taken_back_only_if_the_leader_failed_and_was_replaced() {
+    let timeout = three_nodes().node.config.leader_timeout_ticks();
     for (silent_ticks, has_failed) in [(1, false), (timeout - 1, true), (timeout, true)] {
-        let mut bench = of_three();
+        let mut bench = three_nodes();
         leads(&mut bench, N2, 1);
         bench.persist();
         let earlier = bench.ask(set("k", "v"));

@@ -14,16 +14,16 @@ mod levels;
 
 /// n1 of three leads, the others have everything, and all have announced their feature level.
 fn leading() -> Bench {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
     bench.elect();
     bench.acknowledge(N3);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     bench
 }
 
 /// The log is flushed everywhere, and the voters acknowledge it.
-fn everybody_has_it(bench: &mut Bench) {
+fn replicate_to_all(bench: &mut Bench) {
     bench.persist();
     bench.ticks(6);
     let voters = bench.node.memberships.latest().voters.clone();
@@ -65,7 +65,7 @@ fn appended(bench: &Bench) -> Vec<Membership> {
     entries.filter(|entry| entry.kind == EntryKind::Configuration).map(decode).collect()
 }
 
-fn why_not(bench: &Bench, token: ClientToken) -> &str {
+fn refusal_reason(bench: &Bench, token: ClientToken) -> &str {
     match bench.error(token) {
         Some(RequestError::NotChanged(why)) => why,
         other => panic!("{other:?}"),
@@ -85,9 +85,9 @@ fn names(membership: &Membership, ids: &[NodeId]) -> Vec<String> {
 }
 
 #[test]
-fn a_new_leader_hears_from_all_members_before_it_says_that_no_majority_could_commit_a_change() {
+fn a_new_leader_waits_for_all_members_before_refusing_a_change_for_lack_of_quorum() {
     let led_with_n2 = || {
-        let mut bench = of_three();
+        let mut bench = three_nodes();
         bench.turn([handshake(N2, level::CURRENT), handshake(N3, level::CURRENT)]);
         bench.elect();
         bench.persist();
@@ -107,11 +107,11 @@ fn a_new_leader_hears_from_all_members_before_it_says_that_no_majority_could_com
         bench.ticks(10);
         bench.acknowledge_heartbeat(N2);
     }
-    assert!(why_not(&bench, removed).contains("too far behind, or unable to write: n3:"));
+    assert!(refusal_reason(&bench, removed).contains("too far behind, or unable to write: n3:"));
 }
 
 #[test]
-fn nobody_is_told_that_a_change_was_not_made_while_it_may_be() {
+fn a_change_is_not_reported_as_failed_while_it_may_still_commit() {
     let unknown = |error: Option<&RequestError>| match error {
         Some(RequestError::UnknownOutcome { reason }) => reason.clone(),
         other => panic!("{other:?}"),
@@ -129,14 +129,14 @@ fn nobody_is_told_that_a_change_was_not_made_while_it_may_be() {
 }
 
 #[test]
-fn a_member_comes_gets_a_vote_and_goes_again() {
+fn a_member_is_added_promoted_and_removed() {
     let mut bench = leading();
     let added = bench.ask(change(vec![add("n4", "http://n4:1")]));
     bench.persist();
     bench.acknowledge_everything(N2);
     assert_eq!(appended(&bench).len(), 3, "the joint configuration is committed, so the final one follows");
     assert_eq!(changed(&bench, added), None, "the final one is not committed");
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     let membership = changed(&bench, added).expect("the final configuration is applied");
     let [id] = membership.learners[..] else { panic!("{membership:?}") };
     let member = membership.member(id).expect("the new member");
@@ -145,19 +145,19 @@ fn a_member_comes_gets_a_vote_and_goes_again() {
     assert_eq!(names(&membership, &membership.voters), ["n1", "n2", "n3"]);
 
     let promoted = bench.ask(change(vec![promote("n4")]));
-    assert!(why_not(&bench, promoted).starts_with("n4 is too far behind to vote (0 of "));
+    assert!(refusal_reason(&bench, promoted).starts_with("n4 is too far behind to vote (0 of "));
     bench.ticks(6);
     bench.full_peers = vec![id];
     bench.acknowledge_everything(id);
     let promoted = bench.ask(change(vec![promote("n4")]));
-    assert!(why_not(&bench, promoted).starts_with("the disk of n4 is full"));
+    assert!(refusal_reason(&bench, promoted).starts_with("the disk of n4 is full"));
     bench.full_peers.clear();
     bench.ticks(6);
     bench.acknowledge_everything(id);
     let promoted = bench.ask(change(vec![promote("n4")]));
     flush_probe(&mut bench, &[N2, N3, id]);
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let membership = changed(&bench, promoted).expect("it has caught up");
     assert_eq!((membership.voters.len(), membership.learners.len()), (4, 0));
 
@@ -165,8 +165,8 @@ fn a_member_comes_gets_a_vote_and_goes_again() {
     flush_probe(&mut bench, &[N2, N3]);
     let joint = appended(&bench).pop().expect("the joint configuration");
     assert!(joint.outgoing.contains(&id) && joint.member(id).is_some(), "it still counts");
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let membership = changed(&bench, removed).expect("by its id");
     assert_eq!((&membership.voters[..], membership.member(id)), (&[N1, N2, N3][..], None));
     assert_eq!(bench.node.status().members.len(), 3);
@@ -200,11 +200,11 @@ fn a_dead_member_is_replaced_in_one_change() {
 }
 
 #[test]
-fn an_addition_that_is_asked_for_again_changes_nothing() {
+fn a_repeated_addition_changes_nothing() {
     let mut bench = leading();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let before = appended(&bench);
     for same in [add("n4", "http://n4:1"), update("n4", "http://n4:1")] {
         let again = bench.ask(change(vec![same]));
@@ -223,8 +223,8 @@ fn an_update_moves_a_member() {
     let token = bench.ask(change(vec![update("n2", "http://elsewhere:1")]));
     let linked = bench.peers.take().expect("the links follow at once");
     assert_eq!(linked[0].peer_urls, ["http://elsewhere:1"]);
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let membership = changed(&bench, token).expect("it is applied");
     assert_eq!(membership.find("n2").map(|member| member.id), Some(N2));
 }
@@ -234,8 +234,8 @@ fn an_address_without_tls_is_refused_once_a_member_has_one_with_it() {
     let mut bench = leading();
     bench.node.config.has_peer_tls = true;
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     assert!(changed(&bench, token).is_some(), "TLS can be turned on, one member after another");
     for plain in [update("n3", "http://n3:1"), add("n4", "http://n4:1")] {
         let refused = bench.ask(change(vec![plain]));
@@ -246,11 +246,11 @@ fn an_address_without_tls_is_refused_once_a_member_has_one_with_it() {
 }
 
 #[test]
-fn what_cannot_be_changed_is_said_with_what_would_help() {
+fn an_invalid_change_is_refused_with_a_remedy() {
     let mut bench = leading();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     bench.ticks(6);
     let appended_before = appended(&bench);
     let cases = [
@@ -274,9 +274,13 @@ fn what_cannot_be_changed_is_said_with_what_would_help() {
         (vec![promote("n4")], "n4 is too far behind to vote"),
         ((5..100).map(|n| add(&format!("n{n}"), &format!("http://n{n}:1"))).collect(), "at most 64 members"),
     ];
-    for (changes, said) in cases {
+    for (changes, expected_reason) in cases {
         let token = bench.ask(change(changes.clone()));
-        assert!(why_not(&bench, token).contains(said), "{changes:?}: {}", why_not(&bench, token));
+        assert!(
+            refusal_reason(&bench, token).contains(expected_reason),
+            "{changes:?}: {}",
+            refusal_reason(&bench, token)
+        );
     }
     assert_eq!(appended(&bench), appended_before);
 }
@@ -285,42 +289,45 @@ fn what_cannot_be_changed_is_said_with_what_would_help() {
 fn a_new_member_is_known_by_its_data_directory_from_its_first_start_on() {
     let mut bench = leading();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let pin = |incarnation, feature_level| {
         change(vec![MemberChange::Pin { name: "n4".to_owned(), incarnation, feature_level }])
     };
     let old = bench.ask(pin(44, level::CURRENT - 1));
-    assert!(why_not(&bench, old).ends_with("start it with a newer one"));
+    assert!(refusal_reason(&bench, old).ends_with("start it with a newer one"));
     let first = bench.ask(pin(44, level::CURRENT));
     let again = bench.ask(pin(44, level::CURRENT));
-    assert!(why_not(&bench, again).starts_with("another change"), "it is told only once it is committed");
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    assert!(
+        refusal_reason(&bench, again).starts_with("another change"),
+        "it is told only once it is committed"
+    );
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let membership = changed(&bench, first).expect("it is committed");
     assert_eq!(membership.find("n4").map(|member| member.incarnation), Some(44));
     let again = bench.ask(pin(44, level::CURRENT));
     bench.acknowledge_heartbeat(N2);
     assert_eq!(changed(&bench, again), Some(membership));
     let other = bench.ask(pin(45, level::CURRENT));
-    assert!(why_not(&bench, other).contains("another data directory"));
+    assert!(refusal_reason(&bench, other).contains("another data directory"));
     let unknown = bench.ask(change(vec![MemberChange::Pin {
         name: "n7".to_owned(),
         incarnation: 1,
         feature_level: level::CURRENT,
     }]));
-    assert!(why_not(&bench, unknown).starts_with("n7 is no member"));
+    assert!(refusal_reason(&bench, unknown).starts_with("n7 is no member"));
 }
 
 #[test]
-fn members_that_have_caught_up_get_their_votes_together() {
+fn learners_that_have_caught_up_are_promoted_together() {
     let mut bench = leading();
     let manual = MemberChange::Add {
         name: "n6".to_owned(),
         peer_urls: vec!["http://n6:1".to_owned()],
         no_auto_promote: true,
     };
-    let settle = |bench: &mut Bench| (0..2).for_each(|_| everybody_has_it(bench));
+    let settle = |bench: &mut Bench| (0..2).for_each(|_| replicate_to_all(bench));
     bench.ask(change(vec![add("n4", "http://n4:1"), add("n5", "http://n5:1"), manual]));
     settle(&mut bench);
     for name in ["n4", "n5", "n6"] {
@@ -353,13 +360,13 @@ fn members_that_have_caught_up_get_their_votes_together() {
 }
 
 #[test]
-fn no_vote_is_added_by_itself_while_it_could_cost_the_majority() {
+fn no_learner_is_auto_promoted_while_that_could_cost_the_majority() {
     let mut bench = leading();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    (0..2).for_each(|_| everybody_has_it(&mut bench));
+    (0..2).for_each(|_| replicate_to_all(&mut bench));
     let pin = MemberChange::Pin { name: "n4".to_owned(), incarnation: 7, feature_level: level::CURRENT };
     bench.ask(change(vec![pin]));
-    (0..2).for_each(|_| everybody_has_it(&mut bench));
+    (0..2).for_each(|_| replicate_to_all(&mut bench));
     let n4 = bench.node.memberships.latest().learners[0];
     bench.conflict(n4, EntryId::ORIGIN);
     let pass = |bench: &mut Bench, answering: &[NodeId]| {
@@ -383,7 +390,7 @@ fn no_vote_is_added_by_itself_while_it_could_cost_the_majority() {
 }
 
 #[test]
-fn a_leader_that_goes_hands_over_to_a_member_that_stays() {
+fn a_removed_leader_hands_over_to_a_remaining_member() {
     let mut bench = leading();
     // Of two equally good successors, the one with the lower id would be taken.
     let (goes, stays) = if N2 < N3 { ("n2", N3) } else { ("n3", N2) };
@@ -397,21 +404,21 @@ fn one_change_at_a_time() {
     let mut bench = leading();
     let first = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let second = bench.ask(change(vec![add("n5", "http://n5:1")]));
-    assert!(why_not(&bench, second).starts_with("another change has not ended yet"));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    assert!(refusal_reason(&bench, second).starts_with("another change has not ended yet"));
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     assert!(changed(&bench, first).is_some());
 }
 
 #[test]
-fn a_change_that_nobody_could_commit_is_refused() {
+fn a_change_that_no_quorum_could_commit_is_refused() {
     let mut bench = leading();
     bench.ticks(90);
     bench.acknowledge_heartbeat(N2);
     bench.ticks(90);
     bench.acknowledge_heartbeat(N2);
     let token = bench.ask(change(vec![remove("n2")]));
-    let why = why_not(&bench, token);
+    let why = refusal_reason(&bench, token);
     assert_eq!(
         why,
         "no majority could commit it; down, too far behind, or unable to write: n3: start them, look at their disks, or remove them first"
@@ -419,7 +426,7 @@ fn a_change_that_nobody_could_commit_is_refused() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_first_and_the_request_goes_on() {
+fn a_leader_to_be_removed_hands_over_first_and_the_request_continues() {
     let mut bench = leading();
     bench.messages.clear();
     let token = bench.ask(change(vec![remove("n1")]));
@@ -440,7 +447,7 @@ fn a_leader_that_is_to_go_hands_over_first_and_the_request_goes_on() {
 }
 
 #[test]
-fn a_change_whose_leader_is_lost_may_be_replaced_or_go_on() {
+fn a_change_whose_leader_is_lost_may_be_replaced_or_continue() {
     let mut bench = leading();
     let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let at = appended(&bench).pop().expect("the joint configuration").index.get();
@@ -479,34 +486,34 @@ fn a_change_whose_leader_is_lost_may_be_replaced_or_go_on() {
 #[test]
 fn a_full_disk_leaves_no_change_half_made() {
     let mut bench = alone();
-    bench.room(0, true);
+    bench.report_credit(0, true);
     let refused = bench.ask(change(vec![add("n4", "http://n4:1")]));
     assert!(
         matches!(bench.error(refused), Some(RequestError::DiskFull { .. })),
         "{:?}",
         bench.error(refused)
     );
-    bench.room(PLENTY, false);
+    bench.report_credit(PLENTY, false);
     let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    bench.room(0, true);
+    bench.report_credit(0, true);
     bench.persist();
     bench.persist();
     assert!(changed(&bench, token).is_some(), "the final configuration comes out of the reserve");
 }
 
 #[test]
-fn pitfall_37_a_database_file_has_the_configuration_of_its_own_index() {
+fn pitfall_37_a_snapshot_has_the_configuration_of_its_own_index() {
     let mut bench = leading();
     let before = bench.node.memberships.latest().clone();
     bench.ask(set("k", "v"));
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     bench.ask(ClientRequest::Snapshot);
     assert_eq!(bench.written().header.configuration, before, "the later one is not applied");
 }
 
 #[test]
-fn an_installed_file_brings_its_configuration_while_a_change_waits() {
+fn an_installed_snapshot_brings_its_configuration_while_a_change_waits() {
     let mut bench = leading();
     let token = bench.ask(change(vec![add("n4", "http://n4:1")]));
     let joint = appended(&bench).pop().expect("the joint configuration");
@@ -526,14 +533,14 @@ fn an_installed_file_brings_its_configuration_while_a_change_waits() {
     assert_eq!(bench.response_to(token), None, "its map is not there yet");
     assert_eq!(*bench.node.memberships.latest(), ended);
     let store = Store::assemble(Vec::new(), last.index, lograft_types::Revision::new(1)).unwrap();
-    bench.turn([Event::DatabaseLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(last).id, store: Ok(Box::new(store)) }]);
     bench.ticks(1);
     assert_eq!(changed(&bench, token), Some(ended));
 }
 
 #[test]
-fn configurations_that_do_not_hold_are_refused_and_counted() {
-    let mut bench = of_three();
+fn invalid_configurations_are_refused_and_counted() {
+    let mut bench = three_nodes();
     let membership = Membership::first(bench.node.memberships.members());
     let with = |payload: Vec<u8>| {
         let id = EntryId::new(Term::new(1), LogIndex::new(1));
@@ -549,30 +556,30 @@ fn configurations_that_do_not_hold_are_refused_and_counted() {
 }
 
 #[test]
-fn the_members_are_told_as_of_what_is_committed() {
+fn the_member_list_reflects_the_committed_configuration() {
     let mut bench = leading();
     let before = bench.node.memberships.latest().clone();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     let token = bench.ask(ClientRequest::Members);
     assert_eq!(changed(&bench, token), Some(before));
 
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let token = bench.ask(ClientRequest::Members);
     assert_eq!(changed(&bench, token).map(|membership| membership.index), Some(LogIndex::ZERO));
     let first = Membership { index: LogIndex::new(1), ..Membership::first(bench.node.memberships.members()) };
     let id = EntryId::new(Term::new(1), LogIndex::new(1));
     let entry = Entry { id, kind: EntryKind::Configuration, payload: first.encode().unwrap().into() };
     bench.peer(N2, append(N2, 1, (0, 0), vec![entry], 0));
-    let told = |bench: &mut Bench, request| {
+    let members_index = |bench: &mut Bench, request| {
         let token = bench.ask(request);
         changed(bench, token).map(|membership| membership.index.get())
     };
-    assert_eq!(told(&mut bench, ClientRequest::Members), Some(0));
-    assert_eq!(told(&mut bench, ClientRequest::NewestMembers), Some(1));
+    assert_eq!(members_index(&mut bench, ClientRequest::Members), Some(0));
+    assert_eq!(members_index(&mut bench, ClientRequest::NewestMembers), Some(1));
 }
 
 #[test]
-fn a_start_finds_the_configurations_of_its_log() {
+fn startup_recovers_the_configurations_in_the_log() {
     let mut bench = leading();
     bench.ask(change(vec![add("n4", "http://n4:1")]));
     bench.persist();
@@ -585,8 +592,8 @@ fn a_start_finds_the_configurations_of_its_log() {
 }
 
 #[test]
-fn a_restored_cluster_raises_its_revision_before_anybody_writes() {
-    let mut bench = Bench::of(&[N1]);
+fn a_restored_cluster_raises_its_revision_before_the_first_write() {
+    let mut bench = Bench::new(&[N1]);
     bench.node.config.is_restored = true;
     let first = bench.ask(set("k", "v"));
     bench.ticks(160);
@@ -601,7 +608,7 @@ fn a_restored_cluster_raises_its_revision_before_anybody_writes() {
 #[test]
 fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
     let first_revision = |started_us| {
-        let mut bench = Bench::of(&[N1]);
+        let mut bench = Bench::new(&[N1]);
         (bench.node.config.is_restored, bench.node.config.started_us) = (true, started_us);
         let first = bench.ask(set("k", "v"));
         bench.ticks(160);
@@ -617,7 +624,7 @@ fn a_later_restore_of_the_same_backup_begins_above_an_earlier_one() {
 
 #[test]
 fn a_restored_cluster_raises_its_revision_on_full_disks_too() {
-    let mut bench = Bench::of(&[N1]);
+    let mut bench = Bench::new(&[N1]);
     bench.node.config.is_restored = true;
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
     for _ in 0..100 {
@@ -641,22 +648,22 @@ fn an_address_that_needs_tls_is_refused_where_members_have_none() {
 }
 
 #[test]
-fn the_first_address_that_needs_tls_waits_until_all_members_have_said_that_they_have_certificates() {
+fn the_first_tls_address_waits_until_all_members_have_announced_certificates() {
     let mut bench = leading();
     bench.node.config.has_peer_tls = true;
-    let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
+    let without = HandshakeInfo { feature_level: level::CURRENT, ..HandshakeInfo::default() };
+    bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
     let error = bench.error(token).expect("an error").to_string();
     assert!(error.contains("n3 has not said yet that it has certificates"), "{error}");
     bench.turn([handshake(N3, level::CURRENT)]);
     let token = bench.ask(change(vec![update("n2", "https://n2:1")]));
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     assert!(changed(&bench, token).is_some());
     // Whoever uses one may move.
-    let without = Introduction { feature_level: level::CURRENT, ..Introduction::default() };
-    bench.turn([Event::Handshake { from: N3, introduction: without, watermark: DiskWatermark::default() }]);
+    let without = HandshakeInfo { feature_level: level::CURRENT, ..HandshakeInfo::default() };
+    bench.turn([Event::Handshake { from: N3, handshake_info: without, watermark: DiskWatermark::default() }]);
     let token = bench.ask(change(vec![update("n2", "https://n2:9")]));
     assert_eq!(bench.error(token), None);
 }

@@ -20,7 +20,7 @@ fn writes_of_a_turn_are_one_batch() {
 
 #[test]
 fn an_entry_stays_in_memory_until_every_peer_has_it() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.acknowledge_everything(N2);
     bench.acknowledge_everything(N3);
@@ -35,8 +35,8 @@ fn an_entry_stays_in_memory_until_every_peer_has_it() {
 }
 
 #[test]
-fn only_the_news_of_a_commit_is_a_notice() {
-    let mut bench = of_three();
+fn only_a_commit_index_update_is_sent_as_a_notice() {
+    let mut bench = three_nodes();
     bench.elect();
     let notices = |bench: &Bench| -> Vec<bool> {
         let to_n2 = bench.messages.iter().filter_map(|(to, message)| match message {
@@ -56,7 +56,7 @@ fn only_the_news_of_a_commit_is_a_notice() {
 
 #[test]
 fn a_follower_has_its_write_before_it_applies_anything() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     let entry = |index| vec![entry(1, index, payload("k", "v"))];
     bench.peer(N2, append(N2, 1, (0, 0), entry(1), 0));
     bench.persist();
@@ -78,7 +78,7 @@ fn blockers_after(bench: &mut Bench, ms: u32) -> Vec<WriteBlocker> {
 
 #[test]
 fn a_leader_whose_entries_do_not_arrive_reports_it_until_it_commits() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     assert_eq!(blockers_after(&mut bench, 10_000), [], "an idle leader has nothing to commit");
     bench.ask(set("a", "1"));
@@ -94,7 +94,7 @@ fn a_leader_whose_entries_do_not_arrive_reports_it_until_it_commits() {
 
 #[test]
 fn a_large_entry_has_time_to_pass_a_slow_link() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.ask(set("a", &"x".repeat(1_000_000)));
     bench.persist();

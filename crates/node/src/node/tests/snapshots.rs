@@ -44,7 +44,7 @@ fn write(bench: &mut Bench, value: &str) {
 }
 
 #[test]
-fn pitfall_37_a_node_that_was_added_writes_no_file_with_the_members_that_it_was_told() {
+fn pitfall_37_an_added_node_writes_no_snapshot_with_the_membership_from_its_join() {
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(1));
     bench.node.config.added_index = LogIndex::new(9);
     let token = bench.ask(ClientRequest::Snapshot);
@@ -86,7 +86,7 @@ fn first_index(bench: &Bench) -> u64 {
 }
 
 #[test]
-fn a_file_is_due_after_so_many_entries_and_so_many_bytes() {
+fn a_snapshot_is_due_after_both_the_entry_and_byte_thresholds() {
     let mut bench = alone_within(every(4));
     write(&mut bench, "v");
     assert_eq!(ordered(&bench), None, "entries 1 to 3");
@@ -102,7 +102,7 @@ fn a_file_is_due_after_so_many_entries_and_so_many_bytes() {
 }
 
 #[test]
-fn a_file_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
+fn a_snapshot_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
     let mut bench = alone_within(every(1));
     bench.ask(set("large", &"x".repeat(10_000)));
     bench.persist();
@@ -122,7 +122,7 @@ fn a_file_is_due_when_the_log_has_grown_by_a_quarter_of_the_state() {
 }
 
 #[test]
-fn a_file_is_due_by_the_growth_of_the_log_alone() {
+fn a_snapshot_is_due_by_the_growth_of_the_log_alone() {
     let max_log_growth_bytes = at_first() + 3 * record("v");
     let mut bench = alone_within(Limits { max_log_growth_bytes, ..every(1_000_000) });
     (0..2).for_each(|_| write(&mut bench, "v"));
@@ -132,7 +132,7 @@ fn a_file_is_due_by_the_growth_of_the_log_alone() {
 }
 
 #[test]
-fn low_space_brings_a_file_forward_even_if_nothing_more_is_written() {
+fn low_space_brings_a_snapshot_forward_even_if_nothing_more_is_written() {
     let min_snapshot_bytes = 4 * (at_first() + 2 * record("v"));
     let mut bench = alone_within(Limits { min_snapshot_bytes, ..every(1_000_000) });
     write(&mut bench, "v");
@@ -148,7 +148,7 @@ fn low_space_brings_a_file_forward_even_if_nothing_more_is_written() {
 }
 
 #[test]
-fn the_clone_is_of_exactly_the_entry_that_made_the_file_due() {
+fn the_clone_is_of_exactly_the_entry_that_made_the_snapshot_due() {
     let mut bench = alone_within(every(4));
     let sets = ["1", "2", "3", "4"].map(|value| {
         let token = bench.token();
@@ -165,7 +165,7 @@ fn the_clone_is_of_exactly_the_entry_that_made_the_file_due() {
 }
 
 #[test]
-fn replicas_take_their_next_clone_at_the_same_entry_however_long_a_file_takes() {
+fn replicas_take_their_next_clone_at_the_same_entry_however_long_a_snapshot_takes() {
     let taken = |slow: bool| {
         let mut bench = alone_within(every(4));
         (0..3).for_each(|_| write(&mut bench, "v"));
@@ -183,7 +183,7 @@ fn replicas_take_their_next_clone_at_the_same_entry_however_long_a_file_takes() 
 }
 
 #[test]
-fn what_is_applied_while_the_clone_waits_for_its_turn_counts_towards_the_next_file() {
+fn entries_applied_while_the_clone_waits_count_towards_the_next_snapshot() {
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(4));
     let entries = (1..=7).map(nth).collect();
     bench.peer(N2, append(N2, 1, (0, 0), entries, 7));
@@ -210,7 +210,7 @@ fn a_clone_waits_until_its_last_entry_is_durable_here() {
 
 #[test]
 fn pitfall_100_replicas_do_not_write_at_the_same_moment() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let turns = |bench: &Bench| [N1, N2, N3].map(|node| turn_among_replicas(bench.node.raft(), node));
     assert_eq!(turns(&bench), [2, 0, 1], "n1 leads");
@@ -224,7 +224,7 @@ fn pitfall_100_replicas_do_not_write_at_the_same_moment() {
 fn nearly_due(seconds: usize) -> Bench {
     let mut bench = Bench::recovered(&[N1, N2, N3], recovered(0, &[]), every(2));
     bench.elect();
-    bench.room(8 << 20, false);
+    bench.report_credit(8 << 20, false);
     bench.ask(set("k", &"x".repeat(4 << 20)));
     bench.persist();
     (0..seconds).for_each(|_| second(&mut bench));
@@ -249,13 +249,13 @@ fn pitfall_100_the_leader_waits_for_as_long_as_its_followers_write() {
 }
 
 #[test]
-fn nobody_waits_so_long_that_the_next_file_is_late() {
+fn no_replica_waits_so_long_that_the_next_snapshot_is_late() {
     let bench = due_after(0);
     assert_eq!(ordered(&bench), Some(2), "as fast as it grows, the next one is due in a quarter of a second");
 }
 
 #[test]
-fn a_file_is_done_halfway_to_the_next_one() {
+fn a_snapshot_is_done_halfway_to_the_next_one() {
     let mut bench = nearly_due(2);
     bench.ask(set("l", &"x".repeat(1_400_000)));
     bench.persist();
@@ -268,10 +268,10 @@ fn a_file_is_done_halfway_to_the_next_one() {
 }
 
 #[test]
-fn a_file_is_written_faster_than_the_log_grows() {
+fn a_snapshot_is_written_faster_than_the_log_grows() {
     let rate = |sets: usize| {
         let mut bench = alone_within(Limits { snapshot_count: 1_000, ..every(1) });
-        bench.room(64 << 20, false);
+        bench.report_credit(64 << 20, false);
         (0..sets).for_each(|_| write(&mut bench, &"x".repeat(4 << 20)));
         bench.ask(ClientRequest::Snapshot);
         bench.snapshot.as_ref().expect("a file is ordered").bytes_per_second
@@ -292,7 +292,7 @@ fn a_clients_request_takes_the_clone_out_of_the_queue() {
 }
 
 #[test]
-fn pitfall_45_a_trigger_is_not_lost_while_a_file_is_written() {
+fn pitfall_45_a_trigger_is_not_lost_while_a_snapshot_is_written() {
     let mut bench = alone_within(every(4));
     (0..2).for_each(|_| write(&mut bench, "v"));
     let first = bench.snapshot.take().expect("a file is due");
@@ -319,7 +319,7 @@ fn pitfall_45_after_a_failure_there_is_a_pause_and_the_growth_is_not_forgotten()
 }
 
 #[test]
-fn a_client_is_answered_once_its_file_is_there() {
+fn a_client_is_answered_once_its_snapshot_is_written() {
     let mut bench = alone_within(every(1_000_000));
     let first = bench.ask(ClientRequest::Snapshot);
     assert_eq!(ordered(&bench), Some(2));
@@ -341,7 +341,7 @@ fn a_client_is_answered_once_its_file_is_there() {
 }
 
 #[test]
-fn a_client_hears_that_its_file_could_not_be_written() {
+fn a_snapshot_request_fails_if_the_snapshot_cannot_be_written() {
     let mut bench = alone_within(every(1_000_000));
     let (first, second) = (bench.ask(ClientRequest::Snapshot), bench.ask(ClientRequest::Snapshot));
     bench.unwritten();
@@ -354,15 +354,15 @@ fn a_client_hears_that_its_file_could_not_be_written() {
 }
 
 #[test]
-fn a_client_hears_that_there_is_nothing_to_write() {
-    let mut bench = of_three();
+fn a_snapshot_request_fails_if_nothing_was_applied() {
+    let mut bench = three_nodes();
     let token = bench.ask(ClientRequest::Snapshot);
     assert_eq!(bench.error(token), Some(&RequestError::NothingApplied));
     assert_eq!(bench.node.unfinished(), None);
 }
 
 #[test]
-fn pitfall_54_a_shutdown_answers_who_waits_for_a_file() {
+fn pitfall_54_a_shutdown_answers_pending_snapshot_requests() {
     let mut bench = alone_within(every(1_000_000));
     let token = bench.ask(ClientRequest::Snapshot);
     bench.client_responses = bench.node.shut_down().client_responses;
@@ -372,7 +372,7 @@ fn pitfall_54_a_shutdown_answers_who_waits_for_a_file() {
 }
 
 #[test]
-fn the_log_is_compacted_to_the_older_of_two_files() {
+fn the_log_is_compacted_to_the_older_of_two_snapshots() {
     let mut bench = alone_within(every(1_000_000));
     (0..3).for_each(|_| write(&mut bench, "v"));
     bench.ask(ClientRequest::Snapshot);
@@ -383,11 +383,11 @@ fn the_log_is_compacted_to_the_older_of_two_files() {
     bench.ask(ClientRequest::Snapshot);
     bench.written();
     assert_eq!((bench.compact, first_index(&bench)), (Some(LogIndex::new(5)), 6));
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(7), LogIndex::new(5)]));
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(7), LogIndex::new(5)]));
     write(&mut bench, "v");
     bench.ask(ClientRequest::Snapshot);
     bench.written();
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(8), LogIndex::new(7)]), "two are kept");
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(8), LogIndex::new(7)]), "two are kept");
     assert_eq!(bench.compact, Some(LogIndex::new(7)));
 }
 
@@ -405,7 +405,7 @@ fn a_compaction_leaves_a_tail_for_slow_peers() {
 }
 
 #[test]
-fn the_tail_is_shorter_by_what_the_log_grew_while_the_file_was_written() {
+fn the_tail_is_shorter_by_what_the_log_grew_while_the_snapshot_was_written() {
     let set_all = |bench: &mut Bench, keys: std::ops::Range<u32>| {
         for key in keys {
             bench.ask(set(&format!("key{key:03}"), "a value"));
@@ -431,25 +431,29 @@ fn the_tail_is_shorter_by_what_the_log_grew_while_the_file_was_written() {
 }
 
 #[test]
-fn pitfall_41_what_an_installed_file_covers_is_compacted_only_when_it_is_durable() {
-    let mut bench = of_three();
+fn pitfall_41_entries_covered_by_an_installed_snapshot_are_compacted_only_when_durable() {
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), (1..=6).map(nth).collect(), 0));
-    bench.kept_files = None;
+    bench.retained_snapshots = None;
     for index in [3, 5] {
         let received = Some(bench.node.memberships.latest().clone());
         bench.peer(N2, install(N2, 1, id(index), received));
     }
-    bench.turn([Event::DatabaseLoaded { id: info(id(5)).id, store: Ok(Box::new(store_at(5))) }]);
+    bench.turn([Event::SnapshotLoaded { id: info(id(5)).id, store: Ok(Box::new(store_at(5))) }]);
     bench.ticks(200);
-    assert_eq!((bench.compact, bench.kept_files.take()), (None, None), "nothing of the log is durable");
+    assert_eq!(
+        (bench.compact, bench.retained_snapshots.take()),
+        (None, None),
+        "nothing of the log is durable"
+    );
     bench.persist();
-    assert_eq!(bench.kept_files, Some(vec![LogIndex::new(5), LogIndex::new(3)]));
+    assert_eq!(bench.retained_snapshots, Some(vec![LogIndex::new(5), LogIndex::new(3)]));
     bench.ticks(100);
     assert_eq!(bench.compact, Some(LogIndex::new(3)));
 }
 
 #[test]
-fn a_transfer_that_is_given_up_releases_nothing_that_another_one_needs() {
+fn an_abandoned_transfer_releases_no_entries_that_another_one_needs() {
     let mut entries: Vec<Entry> = (1..=20).map(nth).collect();
     entries.iter_mut().skip(10).for_each(|entry| entry.payload = Bytes::new());
     let mut recovered = recovered(1, &entries);
@@ -457,8 +461,8 @@ fn a_transfer_that_is_given_up_releases_nothing_that_another_one_needs() {
     recovered.committed = LogIndex::new(20);
     let members = [N1, N2, N3].map(|id| Member { id, name: "n".to_owned(), peer_urls: Vec::new() });
     let files = vec![info(id(20)), info(id(10))];
-    let database = StartState { store: store_at(20), membership: Membership::first(&members), files };
-    let mut bench = Bench::started(database, recovered, Limits::default());
+    let state = StartState { store: store_at(20), membership: Membership::first(&members), files };
+    let mut bench = Bench::started(state, recovered, Limits::default());
     bench.node.snapshots.start_transfer(N3, info(id(5)), view!(bench.node));
     bench.node.snapshots.start_transfer(N2, info(id(15)), view!(bench.node));
     bench.ticks(100);
@@ -472,7 +476,7 @@ fn a_transfer_that_is_given_up_releases_nothing_that_another_one_needs() {
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_told_once_a_tick() {
+fn the_commit_index_is_reported_to_the_log_once_per_tick() {
     let mut bench = alone();
     bench.ticks(1);
     assert_eq!(bench.committed.take(), Some(LogIndex::new(2)));

@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_acknowledged() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT)]);
     assert_eq!(bench.node.watermark_of(N2), DiskWatermark::default());
     bench.elect();
@@ -23,8 +23,8 @@ fn a_leader_remembers_the_term_and_the_committed_entries_that_a_follower_has_ack
 }
 
 #[test]
-fn a_pre_vote_says_nothing_about_the_disk() {
-    let mut bench = of_three();
+fn a_pre_vote_does_not_raise_the_disk_watermark() {
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT)]);
     let vote = |term, pre_vote| PeerRequest::Vote {
         candidate: N2,
@@ -42,7 +42,7 @@ fn a_pre_vote_says_nothing_about_the_disk() {
 }
 
 #[test]
-fn a_node_stops_when_a_peer_has_heard_more_than_its_disk_holds() {
+fn a_node_stops_when_a_peers_watermark_is_ahead_of_its_disk() {
     let watermark = |incarnation, term, acknowledged| DiskWatermark {
         incarnation,
         term: Term::new(term),
@@ -61,68 +61,95 @@ fn a_node_stops_when_a_peer_has_heard_more_than_its_disk_holds() {
     ] {
         let entries: Vec<_> = (1..=3).map(nth).collect();
         let mut bench = Bench::recovered(&[N1, N2, N3], recovered(2, &entries), Limits::default());
-        let introduction = Introduction { name: "n2".to_owned(), ..Introduction::default() };
-        bench.turn([Event::Handshake { from: N2, introduction, watermark }]);
-        let said = bench.halt.as_ref().map(ToString::to_string);
-        assert_eq!(said.is_some(), is_outdated, "{watermark:?}: {said:?}");
-        if let Some(said) = said {
+        let handshake_info = HandshakeInfo { name: "n2".to_owned(), ..HandshakeInfo::default() };
+        bench.turn([Event::Handshake { from: N2, handshake_info, watermark }]);
+        let halt_message = bench.halt.as_ref().map(ToString::to_string);
+        assert_eq!(halt_message.is_some(), is_outdated, "{watermark:?}: {halt_message:?}");
+        if let Some(halt_message) = halt_message {
             assert!(matches!(bench.halt, Some(HaltReason::Outdated { .. })));
-            assert!(said.contains("n2 has heard") && said.contains("lograft member replace n1"), "{said}");
+            assert!(
+                halt_message.contains("n2 has heard") && halt_message.contains("lograft member replace n1"),
+                "{halt_message}"
+            );
         }
     }
 }
 
 #[test]
-fn a_copy_of_a_directory_is_refused_while_the_original_is_heard() {
-    let says = |run_id| Introduction { name: "n2".to_owned(), run_id, ..Introduction::default() };
-    let mut bench = of_three();
+fn a_copy_of_a_directory_is_refused_while_the_original_is_active() {
+    let process_info = |run_id| HandshakeInfo { name: "n2".to_owned(), run_id, ..HandshakeInfo::default() };
+    let mut bench = three_nodes();
     bench.ticks(200);
-    bench.turn([Event::Handshake { from: N2, introduction: says(1), watermark: DiskWatermark::default() }]);
+    bench.turn([Event::Handshake {
+        from: N2,
+        handshake_info: process_info(1),
+        watermark: DiskWatermark::default(),
+    }]);
     assert!(
-        bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(),
+        bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
         "the first has said nothing yet"
     );
-    let speaks = |bench: &mut Bench| bench.peer(N2, append(N2, 9, (0, 0), Vec::new(), 0));
-    speaks(&mut bench);
-    let refused = bench.node.meet(N2, &says(2), &DiskWatermark::default());
-    assert!(matches!(refused, Err(Refusal::RunsTwice { .. })), "{refused:?}");
-    assert!(bench.node.meet(N2, &says(1), &DiskWatermark::default()).is_ok(), "it is the same process");
+    let send_heartbeat = |bench: &mut Bench| bench.peer(N2, append(N2, 9, (0, 0), Vec::new(), 0));
+    send_heartbeat(&mut bench);
+    let refused = bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default());
+    assert!(matches!(refused, Err(Refusal::DuplicateProcess { .. })), "{refused:?}");
+    assert!(
+        bench.node.check_handshake(N2, &process_info(1), &DiskWatermark::default()).is_ok(),
+        "it is the same process"
+    );
 
     bench.turn([Event::StreamLost { from: N2 }]);
-    assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the first has probably ended");
-    speaks(&mut bench);
+    assert!(
+        bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
+        "the first has probably ended"
+    );
+    send_heartbeat(&mut bench);
     bench.ticks(lograft_raft::DEFAULT_ELECTION_TIMEOUT_TICKS);
-    assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the first is silent");
+    assert!(
+        bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
+        "the first is silent"
+    );
 }
 
 #[test]
-fn a_follower_refuses_a_copy_as_long_as_it_has_a_link_to_the_original_and_says_where_the_copy_is() {
-    let says = |run_id| Introduction {
+fn a_follower_refuses_a_copy_while_linked_to_the_original_and_reports_the_copys_urls() {
+    let process_info = |run_id| HandshakeInfo {
         name: "n2".to_owned(),
         client_urls: vec![format!("http://{run_id}:2379")],
         run_id,
-        ..Introduction::default()
+        ..HandshakeInfo::default()
     };
-    let of_n2 = |bench: &Bench| {
+    let n2_status = |bench: &Bench| {
         let members = bench.node.status().members;
         members.into_iter().find(|member| member.id == N2).expect("it is a member")
     };
-    let mut bench = of_three();
-    let handshake = Event::Handshake { from: N2, introduction: says(1), watermark: DiskWatermark::default() };
-    bench.turn([handshake, Event::Linked { to: N2, process: says(1).process() }]);
-    let refused = bench.node.meet(N2, &says(2), &DiskWatermark::default());
-    assert!(matches!(refused, Err(Refusal::RunsTwice { .. })), "{refused:?}");
-    assert!(bench.node.meet(N2, &says(1), &DiskWatermark::default()).is_ok(), "it is the same process");
-    bench.turn([Event::CopyRefused { from: N2, introduction: says(2) }]);
-    assert_eq!(of_n2(&bench).copy_urls, says(2).client_urls);
-    assert_eq!(of_n2(&bench).client_urls, says(1).client_urls);
+    let mut bench = three_nodes();
+    let handshake =
+        Event::Handshake { from: N2, handshake_info: process_info(1), watermark: DiskWatermark::default() };
+    bench.turn([handshake, Event::Linked { to: N2, process: process_info(1).process() }]);
+    let refused = bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default());
+    assert!(matches!(refused, Err(Refusal::DuplicateProcess { .. })), "{refused:?}");
+    assert!(
+        bench.node.check_handshake(N2, &process_info(1), &DiskWatermark::default()).is_ok(),
+        "it is the same process"
+    );
+    bench.turn([Event::CopyRefused { from: N2, handshake_info: process_info(2) }]);
+    assert_eq!(n2_status(&bench).copy_urls, process_info(2).client_urls);
+    assert_eq!(n2_status(&bench).client_urls, process_info(1).client_urls);
 
     bench.turn([Event::LinkLost { to: N2 }]);
-    assert!(bench.node.meet(N2, &says(2), &DiskWatermark::default()).is_ok(), "the original has ended");
+    assert!(
+        bench.node.check_handshake(N2, &process_info(2), &DiskWatermark::default()).is_ok(),
+        "the original has ended"
+    );
     bench.ticks(1000);
-    assert!(of_n2(&bench).copy_urls.is_empty(), "it has not come back");
+    assert!(n2_status(&bench).copy_urls.is_empty(), "it has not come back");
 
-    bench.turn([Event::CopyRefused { from: N2, introduction: says(3) }]);
-    bench.turn([Event::Handshake { from: N2, introduction: says(3), watermark: DiskWatermark::default() }]);
-    assert!(of_n2(&bench).copy_urls.is_empty(), "it had only started again");
+    bench.turn([Event::CopyRefused { from: N2, handshake_info: process_info(3) }]);
+    bench.turn([Event::Handshake {
+        from: N2,
+        handshake_info: process_info(3),
+        watermark: DiskWatermark::default(),
+    }]);
+    assert!(n2_status(&bench).copy_urls.is_empty(), "it had only started again");
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lograft_raft::{AppendResult, Configuration, Effects, NoTerm, Outgoing, Request, Response, VoteResult};
 use lograft_types::{EntryId, HardState, LogIndex, NodeId, Term};
 
-use super::disk::DatabaseFile;
+use super::disk::SnapshotFile;
 use super::{Cluster, Committed, Node, id};
 
 impl Cluster {
@@ -49,8 +49,8 @@ impl Cluster {
         while state.index < commit {
             let i = state.index.next();
             let ours = raft.term_at(i).expect("a committed entry is in the log or in a file");
-            let news = Committed { entry_term: ours, seen_in: raft.term() };
-            let theirs = self.committed.entry(i).or_insert(news);
+            let observed = Committed { entry_term: ours, seen_in: raft.term() };
+            let theirs = self.committed.entry(i).or_insert(observed);
             assert_eq!(theirs.entry_term, ours, "another entry was committed at {i}");
             state.apply(ours);
             let known = *self.states.entry(i).or_insert(state.hash);
@@ -62,12 +62,12 @@ impl Cluster {
     }
 
     /// A node takes the state of a file. The file has its name from here on.
-    pub(super) fn install(&mut self, node: NodeId, last: EntryId, file: DatabaseFile) {
+    pub(super) fn install(&mut self, node: NodeId, last: EntryId, file: SnapshotFile) {
         let state = self.nodes.get_mut(&node).expect("a node");
         assert_eq!(file.last, last);
         assert!(state.state.index < last.index, "the file takes the state back");
-        let news = Committed { entry_term: last.term, seen_in: state.raft.term() };
-        let committed = self.committed.entry(last.index).or_insert(news);
+        let observed = Committed { entry_term: last.term, seen_in: state.raft.term() };
+        let committed = self.committed.entry(last.index).or_insert(observed);
         assert_eq!(committed.entry_term, last.term, "the file covers another entry than was committed");
         assert_eq!(*self.states.entry(last.index).or_insert(file.state.hash), file.state.hash);
         state.state = file.state;
@@ -100,8 +100,9 @@ impl Cluster {
         let committed = self.configurations.iter().filter(|(entry, _)| is_committed(entry));
         let newest = committed.max_by_key(|(entry, _)| entry.index).map(|(_, configuration)| configuration);
         let configuration = newest.unwrap_or_else(|| {
-            let founder = self.nodes.values().max_by_key(|node| node.raft.commit()).expect("there are nodes");
-            founder.raft.configuration_at(founder.raft.commit()).expect("it is known").1
+            let furthest =
+                self.nodes.values().max_by_key(|node| node.raft.commit()).expect("there are nodes");
+            furthest.raft.configuration_at(furthest.raft.commit()).expect("it is known").1
         });
         let voters = Configuration::new(configuration.incoming().iter().copied());
         for (&i, committed) in &self.committed {

@@ -10,7 +10,7 @@ pub(super) struct Disk {
     /// The entry before the first of `log`.
     pub(super) log_start: EntryId,
     pub(super) log: Vec<EntryMeta>,
-    pub(super) file: DatabaseFile,
+    pub(super) file: SnapshotFile,
 }
 
 /// What was applied: nodes with the same state at an index have applied the same entries.
@@ -22,7 +22,7 @@ pub(super) struct State {
 
 /// A database file. It is durable as soon as it exists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct DatabaseFile {
+pub(super) struct SnapshotFile {
     pub(super) last: EntryId,
     pub(super) state: State,
     /// The configuration in force at `last`, and the index of its entry.
@@ -40,7 +40,7 @@ impl Disk {
     /// A new disk. The file stands for what a node knows at its first start.
     pub(super) fn new(hard_state: HardState, log: Vec<EntryMeta>, configuration: Configuration) -> Self {
         let configuration = (LogIndex::ZERO, configuration);
-        let file = DatabaseFile { last: EntryId::ORIGIN, state: State::default(), configuration };
+        let file = SnapshotFile { last: EntryId::ORIGIN, state: State::default(), configuration };
         Self { hard_state, log_start: EntryId::ORIGIN, log, file }
     }
 
@@ -54,29 +54,29 @@ impl Disk {
             self.log.clear();
         }
         if let Some(first) = entries.first() {
-            self.log.truncate(self.place(first.id.index).expect("entries follow the log start"));
+            self.log.truncate(self.position(first.id.index).expect("entries follow the log start"));
             self.log.extend(entries);
         }
     }
 
     /// Removes the entries up to `through`.
     pub(super) fn compact(&mut self, through: LogIndex) {
-        let Some(last) = self.place(through) else { return };
+        let Some(last) = self.position(through) else { return };
         self.log_start = self.log[last].id;
         self.log.drain(..=last);
     }
 
     /// Whether this disk has the entry, or a log start past it.
     pub(super) fn has(&self, entry: EntryId) -> bool {
-        match self.place(entry.index) {
-            Some(place) => self.log.get(place).is_some_and(|meta| meta.id == entry),
+        match self.position(entry.index) {
+            Some(position) => self.log.get(position).is_some_and(|meta| meta.id == entry),
             None => entry == self.log_start || entry.index < self.log_start.index,
         }
     }
 
-    fn place(&self, index: LogIndex) -> Option<usize> {
-        let place = index.get().checked_sub(self.log_start.index.get() + 1)?;
-        Some(usize::try_from(place).expect("small"))
+    fn position(&self, index: LogIndex) -> Option<usize> {
+        let position = index.get().checked_sub(self.log_start.index.get() + 1)?;
+        Some(usize::try_from(position).expect("small"))
     }
 
     /// Recovers after a crash, which may have interrupted an install. A log that lacks the file's last entry is

@@ -47,13 +47,13 @@ impl Cluster {
         self.journal.as_mut().map(|journal| std::mem::take(&mut journal.0)).unwrap_or_default()
     }
 
-    pub(super) fn note(&mut self, event: Event) {
+    pub(super) fn record(&mut self, event: Event) {
         if let Some(journal) = &mut self.journal {
             journal.0.push(event);
         }
     }
 
-    pub(super) fn note_write(
+    pub(super) fn record_write(
         &mut self,
         node: NodeId,
         write: &Write,
@@ -72,6 +72,6 @@ impl Cluster {
             log_before.into_iter().filter(|entry| entry.index >= first).collect()
         });
         let Write { hard_state, reset, .. } = *write;
-        self.note(Event::Wrote { node, hard_state, reset, entries, dropped });
+        self.record(Event::Wrote { node, hard_state, reset, entries, dropped });
     }
 }

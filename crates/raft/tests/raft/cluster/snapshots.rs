@@ -5,7 +5,7 @@
 use lograft_raft::{Input, InstallSnapshot, Request, Response};
 use lograft_types::{EntryId, LogIndex, NodeId};
 
-use super::disk::{DatabaseFile, State};
+use super::disk::{SnapshotFile, State};
 use super::{Cluster, Message, Packet, id};
 
 impl Cluster {
@@ -17,7 +17,7 @@ impl Cluster {
             let last = EntryId::new(raft.term_at(applied.index).expect("the log has it"), applied.index);
             let configuration = raft.configuration_at(applied.index).expect("it is known");
             let configuration = (configuration.0, configuration.1.clone());
-            state.disk.file = DatabaseFile { last, state: applied, configuration };
+            state.disk.file = SnapshotFile { last, state: applied, configuration };
         }
         assert!(through <= state.disk.file.last.index, "no file covers entry {through}");
         let file = state.disk.file.clone();
@@ -27,24 +27,24 @@ impl Cluster {
     }
 
     /// A file is a pure function of what it covers.
-    fn keep(&mut self, file: DatabaseFile) {
+    fn keep(&mut self, file: SnapshotFile) {
         let known = self.files.entry(file.last).or_insert_with(|| file.clone());
         assert_eq!(*known, file, "another file covers the same entries");
     }
 
     /// The file whose transfer is complete. A script may make up one that nobody has written.
-    pub(super) fn arrived(&self, request: &InstallSnapshot) -> DatabaseFile {
+    pub(super) fn arrived(&self, request: &InstallSnapshot) -> SnapshotFile {
         let InstallSnapshot { last, configuration, .. } = request;
         let made_up = || {
             let hash = self.states.get(&last.index).copied().unwrap_or_default();
             let state = State { index: last.index, hash };
-            DatabaseFile { last: *last, state, configuration: configuration.clone() }
+            SnapshotFile { last: *last, state, configuration: configuration.clone() }
         };
         self.files.get(last).cloned().unwrap_or_else(made_up)
     }
 
     /// A leader sends its file to a peer.
-    pub(super) fn send_file(&mut self, from: NodeId, to: NodeId) {
+    pub(super) fn send_snapshot(&mut self, from: NodeId, to: NodeId) {
         let node = &self.nodes[&from];
         let file = node.disk.file.clone();
         assert!(

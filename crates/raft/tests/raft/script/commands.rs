@@ -41,7 +41,7 @@ impl Script {
                 let commit = index(number(args, "commit")?.unwrap_or(0));
                 self.cluster()?.restart_knowing(node, commit);
             }
-            "crash" | "wipe" | "isolate" | "cut" | "cut-one-way" | "mend" | "suspect" | "trust"
+            "crash" | "wipe" | "isolate" | "cut" | "cut-one-way" | "reconnect" | "suspect" | "trust"
             | "link-lost" => {
                 let first = next_node(args)?;
                 let second = args.next_pos().map(node).transpose()?;
@@ -248,9 +248,9 @@ impl Script {
                 cluster.cut_one_way(second, first);
             }
             ("cut-one-way", Some(second)) => cluster.cut_one_way(first, second),
-            ("mend", Some(second)) => {
-                cluster.mend_one_way(first, second);
-                cluster.mend_one_way(second, first);
+            ("reconnect", Some(second)) => {
+                cluster.reconnect_one_way(first, second);
+                cluster.reconnect_one_way(second, first);
             }
             ("suspect" | "trust", None) => {
                 cluster.step(first, Input::Suspect { is_suspected: name == "suspect" });
@@ -294,7 +294,7 @@ impl Script {
         let candidate = next_node(args)?;
         self.cluster()?.start_campaign(candidate);
         let mut events = self.cluster()?.take_journal();
-        events.retain(|event| is_of(event, id(candidate)));
+        events.retain(|event| involves_node(event, id(candidate)));
         Ok(render::events(&events, &self.names))
     }
 
@@ -343,38 +343,38 @@ impl Script {
     fn hear(&mut self, at: u64, args: &mut Args<'_>) -> Result<()> {
         let from = next_node(args)?;
         let kind = next(args)?;
-        let said_term = Term::new(number(args, "term")?.ok_or("term= is missing")?);
+        let message_term = Term::new(number(args, "term")?.ok_or("term= is missing")?);
         let message = match kind {
             "RequestVote" | "RequestPreVote" => {
                 let last = args.take_key("last").map_or(Ok(EntryId::ORIGIN), entry)?;
                 let leadership_transfer = args.take_key("transfer").is_some();
                 let pre_vote = kind == "RequestPreVote";
-                let vote = RequestVote { term: said_term, last, pre_vote, leadership_transfer };
+                let vote = RequestVote { term: message_term, last, pre_vote, leadership_transfer };
                 Message::Request(Request::RequestVote(vote))
             }
             "TimeoutNow" => {
                 let last = entry(args.take_key("last").ok_or("last= is missing")?)?;
-                Message::Request(Request::TimeoutNow(TimeoutNow { term: said_term, last }))
+                Message::Request(Request::TimeoutNow(TimeoutNow { term: message_term, last }))
             }
-            "TimedOut" => Message::Response(Response::TimeoutNow(TimeoutNowResponse { term: said_term })),
+            "TimedOut" => Message::Response(Response::TimeoutNow(TimeoutNowResponse { term: message_term })),
             "InstallSnapshot" => {
                 let voters = args.take_key("voters").map_or(Ok(self.cluster()?.ids()), nodes)?;
                 let last = entry(args.take_key("last").ok_or("last= is missing")?)?;
                 let configuration = Configuration::new(voters.into_iter().map(id));
                 let configuration = (last.index, configuration);
-                let install = InstallSnapshot { term: said_term, last, configuration };
+                let install = InstallSnapshot { term: message_term, last, configuration };
                 Message::Request(Request::InstallSnapshot(install))
             }
             "Installed" => {
                 let commit = index(next(args)?.parse()?);
-                let install = InstallSnapshotResponse { term: said_term, commit, installed: true };
+                let install = InstallSnapshotResponse { term: message_term, commit, installed: true };
                 Message::Response(Response::InstallSnapshot(install))
             }
-            "AppendEntries" => Message::Request(Request::AppendEntries(append_entries(said_term, args)?)),
+            "AppendEntries" => Message::Request(Request::AppendEntries(append_entries(message_term, args)?)),
             "Vote" | "PreVote" => {
                 let granted = next(args)? == "granted";
                 let pre_vote = kind == "PreVote";
-                let vote = RequestVoteResponse { term: said_term, granted, pre_vote };
+                let vote = RequestVoteResponse { term: message_term, granted, pre_vote };
                 Message::Response(Response::RequestVote(vote))
             }
             other => return Err(format!("unknown kind of message '{other}'").into()),
@@ -399,9 +399,9 @@ impl Script {
                 && packet.to == id(at)
                 && matches!(&packet.message, Message::Request(Request::AppendEntries(append)) if !append.entries.is_empty())
         };
-        let place = cluster.network.iter().position(carries_entries).ok_or("no entries are in flight")?;
+        let position = cluster.network.iter().position(carries_entries).ok_or("no entries are in flight")?;
         let Some(Packet { message: Message::Request(Request::AppendEntries(append)), .. }) =
-            cluster.network.remove(place)
+            cluster.network.remove(position)
         else {
             return Err("no entries are in flight".into());
         };
@@ -462,11 +462,11 @@ impl Script {
             VoteResult::Lost => "lost",
             VoteResult::Pending => "pending",
         };
-        let said: Vec<_> = votes
+        let rendered: Vec<_> = votes
             .iter()
             .map(|&(voter, yes)| format!("n{}={}", voter.get(), if yes { "yes" } else { "no" }))
             .collect();
-        Ok(format!("{} → {result}\n", said.join(" ")))
+        Ok(format!("{} → {result}\n", rendered.join(" ")))
     }
 
     /// `reached n1=5 n2=3`: what a majority has reached; voters that are not named have reached nothing.
@@ -482,8 +482,9 @@ impl Script {
                 .find(|(known, _)| *known == voter)
                 .map_or(LogIndex::ZERO, |&(_, value)| index(value))
         };
-        let said: Vec<_> = values.iter().map(|&(voter, value)| format!("n{}={value}", voter.get())).collect();
-        Ok(format!("{} → {}\n", said.join(" "), configuration.reached(value_of)))
+        let rendered: Vec<_> =
+            values.iter().map(|&(voter, value)| format!("n{}={value}", voter.get())).collect();
+        Ok(format!("{} → {}\n", rendered.join(" "), configuration.reached(value_of)))
     }
 }
 
@@ -508,7 +509,7 @@ fn append_entries(leader_term: Term, args: &mut Args<'_>) -> Result<AppendEntrie
 }
 
 /// Whether an event is about this node.
-fn is_of(event: &Event, wanted: NodeId) -> bool {
+fn involves_node(event: &Event, wanted: NodeId) -> bool {
     match event {
         Event::Changed { node, .. }
         | Event::Wrote { node, .. }

@@ -68,7 +68,7 @@ fn event(event: &Event, names: &Names) -> String {
             line
         }
         Event::Installed { node, last } => {
-            format!("{} takes the state up to {} from a file", name(*node), entry(*last, names))
+            format!("{} installs a snapshot up to {}", name(*node), entry(*last, names))
         }
         Event::Committed { node, commit } => format!("{} commits up to {commit}", name(*node)),
         Event::Sent { packet: sent, lost } => packet(sent, names) + if *lost { " (lost)" } else { "" },
@@ -81,11 +81,11 @@ fn event(event: &Event, names: &Names) -> String {
 }
 
 pub(super) fn packet(packet: &Packet, names: &Names) -> String {
-    let said = match &packet.message {
+    let rendered = match &packet.message {
         Message::Request(request) => request_text(request, names),
         Message::Response(response) => response_text(*response),
     };
-    format!("{}→{} {said}", name(packet.from), name(packet.to))
+    format!("{}→{} {rendered}", name(packet.from), name(packet.to))
 }
 
 fn request_text(request: &Request, names: &Names) -> String {

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::*;
-use crate::scripted_node::database_file;
+use crate::scripted_node::snapshot_file;
 
 struct Bench {
     dir: tempfile::TempDir,
@@ -15,7 +15,7 @@ impl Bench {
         let dir = tempfile::tempdir().unwrap();
         let from = dir.path().join("node");
         fs::create_dir(&from).unwrap();
-        let sent = fs::read(database_file(&from, 20, 10).path()).unwrap();
+        let sent = fs::read(snapshot_file(&from, 20, 10).path()).unwrap();
         Self { dir, sent }
     }
 
@@ -23,7 +23,7 @@ impl Bench {
         self.dir.path().join("b.db")
     }
 
-    fn receive(&self, bytes: &[u8]) -> Result<DatabaseFile<HostOs>, BackupError> {
+    fn receive(&self, bytes: &[u8]) -> Result<SnapshotFile<HostOs>, BackupError> {
         let mut incoming = IncomingBackup::create(&self.path())?;
         for (number, part) in bytes.chunks(100).enumerate() {
             incoming.add(100 * number as u64, part, bytes.len() as u64)?;
@@ -65,7 +65,7 @@ fn an_existing_file_is_never_replaced() {
 }
 
 #[test]
-fn parts_that_do_not_make_a_whole_are_refused_and_leave_nothing() {
+fn an_incomplete_backup_is_refused_and_leaves_no_file() {
     let bench = Bench::new();
     let size = bench.sent.len() as u64;
     let parts: [&[(u64, usize, u64)]; 8] = [
@@ -104,7 +104,7 @@ fn a_changed_byte_is_found_before_the_backup_has_its_name() {
 }
 
 #[test]
-fn what_a_killed_process_left_is_replaced() {
+fn the_temporary_file_of_a_killed_process_is_replaced() {
     let bench = Bench::new();
     fs::write(bench.dir.path().join("b.db.lograft-tmp"), "x".repeat(1 << 16)).unwrap();
     bench.receive(&bench.sent).unwrap();
@@ -112,7 +112,7 @@ fn what_a_killed_process_left_is_replaced() {
 }
 
 #[test]
-fn a_place_that_cannot_be_written_is_told() {
+fn an_unwritable_path_is_reported() {
     let bench = Bench::new();
     let missing = IncomingBackup::create(&bench.dir.path().join("no/b.db")).unwrap_err().to_string();
     assert!(missing.starts_with("cannot create ") && missing.contains("No such file"), "{missing}");

@@ -3,14 +3,14 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
-use lograft_kv::{AccessChange, Command, Once, Role, Store};
-use lograft_storage::database::{DatabaseFile, database_path};
+use lograft_kv::{AccessChange, Command, RequestId, Role, Store};
+use lograft_storage::snapshot::{SnapshotFile, snapshot_path};
 use lograft_storage::{Log, LogOptions};
 use lograft_types::{HardState, LogIndex};
 
 use super::*;
 use crate::backup::verify::verify;
-use crate::scripted_node::{CLUSTER, database_file, write_database};
+use crate::scripted_node::{CLUSTER, snapshot_file, write_snapshot};
 use crate::server::{StartError, open_directory};
 use lograft_config::{Layers, StoredIdentity};
 
@@ -18,13 +18,13 @@ const MEMBERS: &str = "n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380";
 
 struct Bench {
     dir: tempfile::TempDir,
-    backup: DatabaseFile<HostOs>,
+    backup: SnapshotFile<HostOs>,
 }
 
 impl Bench {
     fn new(keys: u64, value_bytes: usize) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let backup = database_file(dir.path(), keys, value_bytes);
+        let backup = snapshot_file(dir.path(), keys, value_bytes);
         Self { dir, backup }
     }
 
@@ -62,7 +62,7 @@ fn each_node_restores_the_same_bytes_and_keeps_the_state() {
     assert_eq!(new.configuration, Membership::first(&one.meta.members));
     let cluster = one.meta.cluster_id;
     assert_ne!(cluster, CLUSTER);
-    let file = DatabaseFile::open(&HostOs, &one.path, Some(cluster)).unwrap();
+    let file = SnapshotFile::open(&HostOs, &one.path, Some(cluster)).unwrap();
     let [store, before] = [&file, &bench.backup].map(|file| lograft_node::load(file, 1).unwrap());
     assert_eq!(store.state_hash(), before.state_hash());
     assert!(store.lines().next(&mut Vec::new()) > 0);
@@ -79,7 +79,7 @@ fn pitfall_101_a_restored_cluster_has_an_id_that_no_other_has() {
     let bench = Bench::new(10, 10);
     let restored = bench.restore("n1").unwrap().meta;
     // Nodes that were told the same, and did not restore the backup.
-    let unrestored = bench.config("n2").found(1).unwrap();
+    let unrestored = bench.config("n2").bootstrap_identity(1).unwrap();
     assert_ne!(restored.cluster_id, unrestored.identity.cluster);
     // Nodes that restored another backup of the same cluster, or with another token.
     let other = Bench::new(11, 10);
@@ -120,7 +120,7 @@ fn every_byte_that_is_changed_and_every_cut_is_refused_and_no_directory_is_made(
     let refused = |bytes: &[u8], what: &str| {
         fs::write(&path, bytes).unwrap();
         let restored = restore(&path, &bench.config("n1"), |_, _| {});
-        assert!(matches!(restored, Err(RestoreError::Database(_))), "{what}: {restored:?}");
+        assert!(matches!(restored, Err(RestoreError::Snapshot(_))), "{what}: {restored:?}");
         // A file that does not even begin like one is told as something else.
         let found = verify(&path);
         assert!(found.is_err() || found.unwrap().count() == (1, 1), "{what}");
@@ -166,10 +166,10 @@ fn a_restore_that_was_cut_short_at_any_step_starts_no_node_and_can_be_repeated()
     let whole = bench.restore("n2").unwrap();
     let index = LogIndex::new(4);
     let dir = bench.dir.path().join("n1");
-    let named = database_path(&dir, index);
+    let named = snapshot_path(&dir, index);
     let temporary = named.with_extension("db.tmp");
     // Of another backup, which was tried first.
-    let newer = database_path(&dir, LogIndex::new(9));
+    let newer = snapshot_path(&dir, LogIndex::new(9));
     let bytes = fs::read(&whole.path).unwrap();
     for left in [vec![], vec![&temporary], vec![&named], vec![&named, &temporary], vec![&newer]] {
         fs::create_dir(&dir).unwrap();
@@ -233,17 +233,17 @@ fn blocks_without_keys_are_restored_like_others() {
     for keys in [0, 1] {
         let mut store = Store::new();
         store.apply_command(LogIndex::new(1), &access);
-        let id = |request| Once { id: format!("{request:0>1000}"), issued: None };
+        let id = |request| RequestId { id: format!("{request:0>1000}"), issued: None };
         for request in 2..3000 {
             let delete = Command::Delete { key: "gone".into(), if_mod_revision: None };
-            store.apply_command(LogIndex::new(request), &Command::Once(id(request), Box::new(delete)));
+            store.apply_command(LogIndex::new(request), &Command::Idempotent(id(request), Box::new(delete)));
         }
         (0..keys).for_each(|key| drop(store.apply_command(LogIndex::new(3000 + key), &set)));
-        let backup = write_database(dir.path(), &store);
+        let backup = write_snapshot(dir.path(), &store);
         assert!((0..backup.blocks() - 1).all(|block| backup.read_block(block).unwrap().keys == 0));
         assert!(backup.blocks() > 2);
         let bench = Bench { dir: tempfile::tempdir().unwrap(), backup };
-        let restored = DatabaseFile::open(&HostOs, &bench.restore("n1").unwrap().path, None).unwrap();
+        let restored = SnapshotFile::open(&HostOs, &bench.restore("n1").unwrap().path, None).unwrap();
         assert_eq!(lograft_node::load(&restored, 1).unwrap(), store, "{keys} keys");
     }
 }

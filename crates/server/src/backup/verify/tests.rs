@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use lograft_os::Os as _;
-use lograft_storage::{FORMAT_VERSION, Log, LogOptions, Standing};
+use lograft_storage::{FORMAT_VERSION, Log, LogOptions, MemberState};
 use lograft_types::{Entry, EntryKind, LogIndex, LogWrite, NodeId, Term, WriteSeq};
 
 use super::*;
-use crate::scripted_node::{CLUSTER, NODE, database_file};
+use crate::scripted_node::{CLUSTER, NODE, snapshot_file};
 
 const KEYS: u64 = 5;
 
@@ -29,12 +29,12 @@ impl Stopped {
             node_id: NODE,
             name: "n1".to_owned(),
             incarnation: 9,
-            standing: Standing::Member,
+            member_state: MemberState::Member,
             added_index: LogIndex::ZERO,
             members: Vec::new(),
-            founders: Vec::new(),
+            initial_members: Vec::new(),
             has_log: false,
-            founded_alone_s: None,
+            bootstrapped_alone_s: None,
             replaces: None,
             peer_url: None,
             reached_at: None,
@@ -42,7 +42,7 @@ impl Stopped {
             cluster_token: None,
         };
         directory.initialize(meta.clone()).unwrap();
-        let file = database_file(dir.path(), KEYS, 10);
+        let file = snapshot_file(dir.path(), KEYS, 10);
         let last = file.header().last;
         let opened = Log::open(HostOs, dir.path(), meta.identity(), LogOptions::default(), last);
         let (mut log, recovered) = opened.unwrap();
@@ -72,7 +72,7 @@ fn flip(path: &Path, at: usize) {
 }
 
 #[test]
-fn a_whole_directory_is_told_with_its_file_and_its_log() {
+fn an_intact_directory_is_reported_with_its_snapshot_and_its_log() {
     let stopped = Stopped::new();
     let findings = stopped.verify();
     assert_eq!(findings.count(), (2, 0), "{findings:?}");
@@ -86,26 +86,26 @@ fn a_whole_directory_is_told_with_its_file_and_its_log() {
 }
 
 #[test]
-fn damage_to_the_file_or_to_the_log_is_found() {
+fn corruption_of_the_snapshot_or_the_log_is_detected() {
     let stopped = Stopped::new();
     flip(&stopped.file, 700);
     let findings = stopped.verify();
     // The log does not reach back to the beginning, so without the file it is of no use.
     assert_eq!(findings.count(), (2, 2), "{findings:?}");
-    assert!(matches!(findings.files[0].result, Err(DatabaseError::Damaged { .. })));
+    assert!(matches!(findings.files[0].result, Err(SnapshotError::Corrupt { .. })));
 
     let stopped = Stopped::new();
     // Past the segment's header, in the first records, which later ones prove to have been durable.
     flip(&stopped.dir.path().join("0000000000000001.log"), 4100);
     let findings = stopped.verify();
     assert_eq!(findings.count(), (2, 1), "{findings:?}");
-    assert!(findings.files[0].result.is_ok() && findings.log.unwrap().is_damaged());
+    assert!(findings.files[0].result.is_ok() && findings.log.unwrap().is_corrupt());
 }
 
 #[test]
 fn a_file_of_another_cluster_or_index_does_not_belong_there() {
     let stopped = Stopped::new();
-    let later = lograft_storage::database::database_path(stopped.dir.path(), LogIndex::new(7));
+    let later = lograft_storage::snapshot::snapshot_path(stopped.dir.path(), LogIndex::new(7));
     fs::copy(&stopped.file, later).unwrap();
     let findings = stopped.verify();
     assert_eq!(findings.count(), (3, 1));
@@ -114,7 +114,7 @@ fn a_file_of_another_cluster_or_index_does_not_belong_there() {
 }
 
 #[test]
-fn a_running_node_and_what_is_something_else_are_refused() {
+fn a_running_node_and_unrelated_files_are_refused() {
     let stopped = Stopped::new();
     let running = Directory::open(stopped.dir.path()).unwrap();
     let refused = verify(stopped.dir.path()).unwrap_err();
@@ -132,33 +132,33 @@ fn a_running_node_and_what_is_something_else_are_refused() {
 }
 
 #[test]
-fn a_directory_with_which_no_node_starts_is_told_although_its_files_are_whole() {
+fn an_unusable_directory_is_reported_although_its_files_are_intact() {
     let stopped = Stopped::new();
     assert!(stopped.verify().refusal.is_none());
-    let set = |standing, has_log| {
+    let set = |member_state, has_log| {
         let mut directory = Directory::open(stopped.dir.path()).unwrap();
         let meta = directory.meta().unwrap().clone();
-        directory.update(Meta { standing, has_log, ..meta }).unwrap();
+        directory.update(Meta { member_state, has_log, ..meta }).unwrap();
     };
-    let says = |words: &str| {
+    let assert_refused = |expected: &str| {
         let found = stopped.verify();
         assert_eq!(found.count().1, 0, "{found:?}");
         let refusal = found.refusal.expect("no node starts").to_string();
-        assert!(refusal.contains(words), "{refusal}");
+        assert!(refusal.contains(expected), "{refusal}");
     };
-    for (standing, words) in [
-        (Standing::Outdated, "older than its node"),
-        (Standing::Removed, "was removed"),
-        (Standing::Displaced, "founded by itself"),
+    for (member_state, expected) in [
+        (MemberState::Outdated, "older than its node"),
+        (MemberState::Removed, "was removed"),
+        (MemberState::Displaced, "founded by itself"),
     ] {
-        set(standing, true);
-        says(words);
+        set(member_state, true);
+        assert_refused(expected);
     }
-    set(Standing::Member, true);
+    set(MemberState::Member, true);
     for name in HostOs.list(stopped.dir.path()).unwrap() {
         if name.ends_with(".log") || name == "log.started" {
             fs::remove_file(stopped.dir.path().join(name)).unwrap();
         }
     }
-    says("is gone, with the votes and entries");
+    assert_refused("is gone, with the votes and entries");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use lograft::cli::authority::{Authority, Pair, params};
+use lograft::cli::ca::{CertificateAuthority, Pair, params};
 use lograft_node::limits::Limits;
 use lograft_node::{Event, Refusal};
 use lograft_types::{ClusterId, LogIndex, Member, NodeId};
@@ -19,8 +19,8 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::*;
-use crate::peer::join::{Caller, Newcomer, NewcomerService};
-use crate::peer::testing::{self, IDENTITY, PATIENCE};
+use crate::peer::join::{Caller, JoiningNode, JoiningNodeService};
+use crate::peer::testing::{self, IDENTITY, TIMEOUT};
 use crate::peer::wire::PROTOCOL;
 use crate::peer::{Dialer, wire};
 use crate::port::{Audience, Grace, Port, Routes, serve};
@@ -31,7 +31,7 @@ use lograft_actor::snapshot_files::SnapshotFiles;
 use lograft_actor::{ClientMessage, PeerEvent, PeerHandle};
 use lograft_config::PortTls;
 use lograft_net::Listener;
-use lograft_os::clock::today;
+use lograft_os::clock::system_time;
 use lograft_proto::{DESCRIPTOR_SET, v1};
 
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -61,7 +61,7 @@ fn requests() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("Handshake", from_n2!(HandshakeRequest { name: "n2".to_owned(), protocol: PROTOCOL })),
         ("AppendEntries", from_n2!(AppendEntriesRequest { term: 1, leader_id: from })),
-        ("Pulse", from_n2!(PulseRequest {})),
+        ("Liveness", from_n2!(LivenessRequest {})),
         ("RequestVote", from_n2!(RequestVoteRequest { term: 1, candidate_id: from })),
         ("TimeoutNow", from_n2!(TimeoutNowRequest { term: 1, leader_id: from })),
         ("Forward", from_n2!(ForwardRequest { timeout_ms: 1000, request: read_index })),
@@ -81,7 +81,7 @@ fn framed(message: &[u8]) -> Vec<u8> {
 }
 
 fn issue_certificates(dir: &Path) {
-    let ca = Authority::create(dir, YEAR).unwrap();
+    let ca = CertificateAuthority::create(dir, YEAR).unwrap();
     for name in ["n1", "n2", "n3", "web1", "removed"] {
         ca.issue_node(name, &[], YEAR).unwrap();
     }
@@ -92,7 +92,7 @@ fn issue_certificates(dir: &Path) {
     };
     let (mut client, mut expired, mut bound) = (named_n2(), named_n2(), named_n2());
     client.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    expired.not_after = (today() - Duration::from_secs(60)).into();
+    expired.not_after = (system_time() - Duration::from_secs(60)).into();
     bound.subject_alt_names.push(SanType::URI("lograft://1/n2".try_into().unwrap()));
     let mut unknown = params("n4", YEAR);
     let uri = format!("lograft://{}/n4", IDENTITY.cluster);
@@ -102,7 +102,8 @@ fn issue_certificates(dir: &Path) {
     {
         ca.issue(name, params).unwrap();
     }
-    let other = Authority::create(&dir.join("other"), YEAR).unwrap().issue("n2", named_n2()).unwrap();
+    let other =
+        CertificateAuthority::create(&dir.join("other"), YEAR).unwrap().issue("n2", named_n2()).unwrap();
     let Pair { cert, key } = Pair::at(dir, "other-ca");
     std::fs::rename(other.cert, cert).unwrap();
     std::fs::rename(other.key, key).unwrap();
@@ -112,7 +113,8 @@ fn tls(dir: &Path, name: &str) -> Arc<Tls> {
     let Pair { cert, key } = Pair::at(dir, name);
     let verifier = Verifier::Peers { member: name.to_owned(), cluster: Default::default() };
     Arc::new(
-        Tls::open(PortTls { cert, key, trusted_ca: Some(Authority::files(dir).cert) }, verifier).unwrap(),
+        Tls::open(PortTls { cert, key, trusted_ca: Some(CertificateAuthority::files(dir).cert) }, verifier)
+            .unwrap(),
     )
 }
 
@@ -128,7 +130,7 @@ impl PeerPort {
         issue_certificates(dir.path());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let port = Port::new(Audience::Peers, routes, 1000, Grace(PATIENCE));
+        let port = Port::new(Audience::Peers, routes, 1000, Grace(TIMEOUT));
         tokio::spawn(serve(listener, port.with_tls(Some(tls(dir.path(), "n1"))), std::future::pending()));
         Self { dir, address }
     }
@@ -163,7 +165,7 @@ impl PeerPort {
             }
             Err(Status::from_header_map(&trailers).unwrap_or_else(|| Status::unknown("no status")))
         };
-        timeout(PATIENCE, call).await.unwrap_or_else(|_| panic!("{method} does not respond to {identity}"))
+        timeout(TIMEOUT, call).await.unwrap_or_else(|_| panic!("{method} does not respond to {identity}"))
     }
 }
 
@@ -191,13 +193,14 @@ impl Node {
         let (handle, mailbox) = scripted_node::handle(Limits::default());
         let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let member = |id| Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: Vec::new() };
-        actor.knows(vec![member(2), member(3)]);
+        actor.set_members(vec![member(2), member(3)]);
         let (stop, stopping) = watch::channel(false);
         let files = SnapshotFiles::new(Path::new("unused"), IDENTITY.cluster);
         let api = lograft_service::Service::new(lograft_api::testing::config(handle.clone()));
         let service =
-            RaftService::new(actor.clone(), handle.clone(), testing::own_introduction(), files, stopping);
-        let port = PeerPort::open(peer_router(handle, Gate::new(service.reporting(Arc::new(api))))).await;
+            RaftService::new(actor.clone(), handle.clone(), testing::local_handshake_info(), files, stopping);
+        let port =
+            PeerPort::open(peer_router(handle, Gate::new(service.with_status_source(Arc::new(api))))).await;
         Self { port, actor, lane, mailbox, removal: None, _stop: stop }
     }
 
@@ -293,7 +296,7 @@ async fn the_open_stream_of_a_removed_member_is_not_read_any_further() {
     let removal = async {
         let opened = node.lane.recv().await;
         assert!(matches!(opened, Some(PeerEvent::StreamOpened { .. })), "{opened:?}");
-        node.actor.knows(Vec::new());
+        node.actor.set_members(Vec::new());
         parts.send(Ok(prefix(MAX_PEER_MESSAGE_BYTES))).await.unwrap();
         assert!(matches!(node.lane.recv().await, Some(PeerEvent::Event(Event::Refused))));
         assert!(matches!(node.lane.recv().await, Some(PeerEvent::StreamEnded { .. })));
@@ -306,7 +309,7 @@ async fn the_open_stream_of_a_removed_member_is_not_read_any_further() {
 async fn a_removed_member_learns_of_its_removal() {
     let mut node = Node::start().await;
     let index = LogIndex::new(9);
-    node.actor.knows(Vec::new());
+    node.actor.set_members(Vec::new());
     node.removal = Some(Refusal::Removed { node: N2, index });
     for (method, request) in
         requests().into_iter().filter(|(method, _)| ["Handshake", "RequestVote"].contains(method))
@@ -321,9 +324,9 @@ async fn a_removed_member_learns_of_its_removal() {
 #[tokio::test]
 async fn a_bootstrapping_node_responds_only_to_its_initial_members() {
     let (callers, mut called) = mpsc::channel(16);
-    let service = NewcomerService {
+    let service = JoiningNodeService {
         name: "n1".to_owned(),
-        would_found: Some(IDENTITY.cluster),
+        bootstrap_cluster: Some(IDENTITY.cluster),
         incarnation: 1,
         feature_level: 1,
         is_restored: false,
@@ -409,11 +412,11 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
     let port = PeerPort::open(Routes::Router(axum::Router::new().fallback(refuse))).await;
     // "other-cluster" is bound to cluster 1.
     for (identity, claimed, counts) in [("n2", 2, true), ("n2", 1, false), ("other-cluster", 2, false)] {
-        let newcomer = Newcomer {
+        let joining_node = JoiningNode {
             name: "n2".to_owned(),
             incarnation: 1,
             feature_level: 1,
-            would_found: None,
+            bootstrap_cluster: None,
             others: Vec::new(),
             has_lasting_address: true,
             is_local: true,
@@ -422,6 +425,6 @@ async fn a_callers_response_counts_only_for_the_cluster_that_both_certificates_f
         };
         let peer_urls = vec![format!("https://{}", port.address)];
         let caller = Caller { name: "n1".to_owned(), cluster: ClusterId::new(claimed), peer_urls, wants: N2 };
-        assert_eq!(newcomer.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
+        assert_eq!(joining_node.ask_caller(caller).await.is_some(), counts, "{identity}, cluster {claimed}");
     }
 }

@@ -23,11 +23,11 @@ fn membership() -> Membership {
     membership
 }
 
-fn asks(name: &str, incarnation: u64, would_found: u64) -> v1::JoinRequest {
+fn asks(name: &str, incarnation: u64, bootstrap_cluster: u64) -> v1::JoinRequest {
     v1::JoinRequest {
         name: name.to_owned(),
         incarnation,
-        cluster_id: would_found,
+        cluster_id: bootstrap_cluster,
         feature_level: level::CURRENT,
         peer_urls: Vec::new(),
         is_restored: false,
@@ -36,57 +36,57 @@ fn asks(name: &str, incarnation: u64, would_found: u64) -> v1::JoinRequest {
 }
 
 fn refusal(membership: &Membership, asks: &v1::JoinRequest) -> String {
-    match judge(CLUSTER, membership, asks) {
-        Verdict::Refused(reason) => reason,
+    match evaluate_join(CLUSTER, membership, asks) {
+        JoinVerdict::Refused(reason) => reason,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn pitfall_89_an_empty_directory_under_a_members_name_is_refused_whatever_it_was_told() {
-    for would_found in [0, CLUSTER.get(), 77] {
-        let why = refusal(&membership(), &asks("n2", 99, would_found));
+fn pitfall_89_an_empty_directory_under_a_members_name_is_refused_whatever_its_flags() {
+    for bootstrap_cluster in [0, CLUSTER.get(), 77] {
+        let why = refusal(&membership(), &asks("n2", 99, bootstrap_cluster));
         assert!(
             why.contains("put that directory back") && why.contains("lograft member replace n2"),
             "{why}"
         );
-        let why = refusal(&membership(), &asks("n4", 99, would_found));
+        let why = refusal(&membership(), &asks("n4", 99, bootstrap_cluster));
         assert!(why.contains("lograft member add n4 URL"), "{why}");
     }
 }
 
 #[test]
-fn whom_the_cluster_waits_for_joins_and_may_ask_again() {
-    assert_eq!(judge(CLUSTER, &membership(), &asks("n3", 99, 0)), Verdict::Awaited);
+fn an_awaited_node_joins_and_may_repeat_its_request() {
+    assert_eq!(evaluate_join(CLUSTER, &membership(), &asks("n3", 99, 0)), JoinVerdict::Awaited);
     assert_eq!(
-        judge(CLUSTER, &membership(), &asks("n3", 99, CLUSTER.get())),
-        Verdict::Awaited,
+        evaluate_join(CLUSTER, &membership(), &asks("n3", 99, CLUSTER.get())),
+        JoinVerdict::Awaited,
         "whatever the flags say"
     );
-    assert_eq!(judge(CLUSTER, &membership(), &asks("n2", 12, 0)), Verdict::Known);
+    assert_eq!(evaluate_join(CLUSTER, &membership(), &asks("n2", 12, 0)), JoinVerdict::Known);
     // While n3 is replaced, there are two of the name. The later one counts.
     let mut replaced = membership();
     let mut successor = replaced.members[2].clone();
     replaced.members[2].incarnation = 13;
     (successor.id, successor.added_index) = (NodeId::new(2), LogIndex::new(5));
     replaced.members.insert(2, successor);
-    assert_eq!(judge(CLUSTER, &replaced, &asks("n3", 99, 0)), Verdict::Awaited);
+    assert_eq!(evaluate_join(CLUSTER, &replaced, &asks("n3", 99, 0)), JoinVerdict::Awaited);
 }
 
 #[test]
-fn a_first_member_may_found_while_no_directory_is_known() {
+fn an_initial_member_may_bootstrap_while_no_incarnation_is_known() {
     let new = Membership::first(&members());
-    assert_eq!(judge(CLUSTER, &new, &asks("n2", 99, CLUSTER.get())), Verdict::MayFound);
+    assert_eq!(evaluate_join(CLUSTER, &new, &asks("n2", 99, CLUSTER.get())), JoinVerdict::MayBootstrap);
     let why = refusal(&new, &asks("n2", 99, 77));
     assert!(why.contains("--initial-cluster-token"), "{why}");
 }
 
-fn newcomer(would_found: Option<ClusterId>) -> Newcomer {
-    Newcomer {
+fn joining_node(bootstrap_cluster: Option<ClusterId>) -> JoiningNode {
+    JoiningNode {
         name: "n3".to_owned(),
         incarnation: 99,
         feature_level: level::CURRENT,
-        would_found,
+        bootstrap_cluster,
         others: Vec::new(),
         has_lasting_address: false,
         is_local: false,
@@ -96,65 +96,68 @@ fn newcomer(would_found: Option<ClusterId>) -> Newcomer {
 }
 
 #[test]
-fn a_new_node_knows_the_others_answers_apart() {
-    let joins = newcomer(None);
-    let founds = newcomer(Some(CLUSTER));
+fn a_joining_node_distinguishes_the_join_responses() {
+    let joins = joining_node(None);
+    let bootstraps = joining_node(Some(CLUSTER));
     let answer = |answer: Answer, cluster_id: u64| v1::JoinResponse {
         answer: answer.into(),
         cluster_id,
         ..v1::JoinResponse::default()
     };
     let new = v1::JoinResponse { incarnation: 98, feature_level: 8, ..answer(Answer::New, CLUSTER.get()) };
-    let own = FounderInfo { incarnation: 98, feature_level: 8 };
-    assert_eq!(founds.understand(new), JoinAnswer::MayFound { own, known: BTreeMap::new() });
+    let own = InitialMemberInfo { incarnation: 98, feature_level: 8 };
+    assert_eq!(bootstraps.interpret_response(new), JoinAnswer::MayBootstrap { own, known: BTreeMap::new() });
     let mut first = Membership::first(&members());
     first.members[1].incarnation = 12;
-    let founded = v1::JoinResponse {
+    let bootstrapped = v1::JoinResponse {
         membership: first.encode().unwrap().into(),
-        ..answer(Answer::MayFound, CLUSTER.get())
+        ..answer(Answer::MayBootstrap, CLUSTER.get())
     };
-    let known = BTreeMap::from([("n2".to_owned(), FounderInfo { incarnation: 12, feature_level: 0 })]);
-    assert_eq!(founds.understand(founded), JoinAnswer::MayFound { own: FounderInfo::default(), known });
-    assert!(
-        matches!(founds.understand(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("other first members"))
+    let known = BTreeMap::from([("n2".to_owned(), InitialMemberInfo { incarnation: 12, feature_level: 0 })]);
+    assert_eq!(
+        bootstraps.interpret_response(bootstrapped),
+        JoinAnswer::MayBootstrap { own: InitialMemberInfo::default(), known }
     );
     assert!(
-        matches!(founds.understand(answer(Answer::New, 0)), JoinAnswer::Nothing(_)),
+        matches!(bootstraps.interpret_response(answer(Answer::New, 77)), JoinAnswer::Nothing(why) if why.contains("other first members"))
+    );
+    assert!(
+        matches!(bootstraps.interpret_response(answer(Answer::New, 0)), JoinAnswer::Nothing(_)),
         "that one only joins"
     );
-    assert!(matches!(joins.understand(answer(Answer::Unspecified, 0)), JoinAnswer::Nothing(_)));
+    assert!(matches!(joins.interpret_response(answer(Answer::Unspecified, 0)), JoinAnswer::Nothing(_)));
     let refused = v1::JoinResponse { reason: "why".to_owned(), node_id: 3, ..answer(Answer::Refused, 0) };
-    assert_eq!(founds.understand(refused), JoinAnswer::Refused("why".to_owned(), NodeId::new(3)));
-    let mut of = membership();
-    of.voters.pop();
-    of.learners = vec![NodeId::new(3)];
+    assert_eq!(bootstraps.interpret_response(refused), JoinAnswer::Refused("why".to_owned(), NodeId::new(3)));
+    let mut configuration = membership();
+    configuration.voters.pop();
+    configuration.learners = vec![NodeId::new(3)];
     let joined = v1::JoinResponse {
         node_id: 3,
         added_index: 4,
-        membership: of.encode().unwrap().into(),
+        membership: configuration.encode().unwrap().into(),
         ..answer(Answer::Joined, CLUSTER.get())
     };
-    let JoinAnswer::Joined(found) = joins.understand(joined.clone()) else { panic!() };
+    let JoinAnswer::Joined(found) = joins.interpret_response(joined.clone()) else { panic!() };
     assert_eq!(
         (found.identity, found.added_index),
         (Identity { cluster: CLUSTER, node: NodeId::new(3) }, LogIndex::new(4),)
     );
     assert_eq!(found.members, members()[..2], "the voters: it is no member that counts yet");
     let broken = v1::JoinResponse { membership: vec![b'{'].into(), ..joined };
-    assert!(matches!(joins.understand(broken), JoinAnswer::Nothing(_)));
+    assert!(matches!(joins.interpret_response(broken), JoinAnswer::Nothing(_)));
 }
 
 #[test]
-fn a_node_that_has_not_restored_the_backup_is_told_apart_from_one_with_other_settings() {
-    let restored = Newcomer { is_restored: true, ..newcomer(Some(CLUSTER)) };
-    let empty = newcomer(Some(ClusterId::new(77)));
+fn a_node_that_has_not_restored_the_backup_is_distinguished_from_one_with_other_settings() {
+    let restored = JoiningNode { is_restored: true, ..joining_node(Some(CLUSTER)) };
+    let empty = joining_node(Some(ClusterId::new(77)));
     let new = |cluster: u64, is_restored| v1::JoinResponse {
         answer: Answer::New.into(),
         cluster_id: cluster,
         is_restored,
         ..v1::JoinResponse::default()
     };
-    let why = |newcomer: &Newcomer, response| match newcomer.understand(response) {
+    let why = |joining_node: &JoiningNode, response| match joining_node.interpret_response(response) {
         JoinAnswer::Nothing(why) => why,
         other => panic!("{other:?}"),
     };
@@ -174,42 +177,48 @@ fn a_node_that_has_not_restored_the_backup_is_told_apart_from_one_with_other_set
 }
 
 #[test]
-fn whoever_restores_a_backup_beside_a_running_cluster_hears_the_harmless_advice_first() {
+fn a_restore_beside_a_running_cluster_gets_the_harmless_advice_first() {
     let asks = |name: &str| v1::JoinRequest { is_restored: true, ..asks(name, 99, CLUSTER.get()) };
-    let said = refusal(&membership(), &asks("n2"));
-    let harmless = said.find("lograft member replace n2").expect("the advice");
-    assert!(said.find("restore the backup there, too").is_some_and(|harmful| harmless < harmful), "{said}");
+    let reason = refusal(&membership(), &asks("n2"));
+    let harmless = reason.find("lograft member replace n2").expect("the advice");
+    assert!(
+        reason.find("restore the backup there, too").is_some_and(|harmful| harmless < harmful),
+        "{reason}"
+    );
     // The cluster waits for n3, but must not count on a directory that n3 cannot use.
-    let said = refusal(&membership(), &asks("n3"));
-    assert!(said.contains("empty directory"), "{said}");
+    let reason = refusal(&membership(), &asks("n3"));
+    assert!(reason.contains("empty directory"), "{reason}");
 }
 
 #[test]
-fn who_lets_a_node_in_counts_more_than_a_member_that_lags() {
+fn an_admission_overrides_the_refusal_of_a_lagging_member() {
     let refused = ("n1".to_owned(), JoinAnswer::Refused("add it first".to_owned(), NodeId::new(0)));
     let silent = ("n2".to_owned(), JoinAnswer::Nothing("it does not answer".to_owned()));
     let joined = JoinedMember {
         identity: Identity { cluster: CLUSTER, node: NodeId::new(4) },
         added_index: LogIndex::new(9),
         members: members(),
-        founders: Vec::new(),
+        initial_members: Vec::new(),
     };
     let let_in = ("n3".to_owned(), JoinAnswer::Joined(joined.clone()));
-    assert_eq!(settled(&[refused.clone(), silent.clone(), let_in]), Some(Ok(JoinResult::Joined(joined))));
-    assert!(
-        matches!(settled(&[silent.clone(), refused]), Some(Err(JoinRefusal { member, .. })) if member == "n1")
+    assert_eq!(
+        decisive_result(&[refused.clone(), silent.clone(), let_in]),
+        Some(Ok(JoinResult::Joined(joined)))
     );
-    assert_eq!(settled(&[silent]), None);
+    assert!(
+        matches!(decisive_result(&[silent.clone(), refused]), Some(Err(JoinRefusal { member, .. })) if member == "n1")
+    );
+    assert_eq!(decisive_result(&[silent]), None);
 }
 
 #[tokio::test]
-async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
+async fn an_initial_member_at_the_address_of_another_is_not_mistaken_for_it() {
     let (callers, _) = mpsc::channel(1);
-    let would_found = Some(CLUSTER);
+    let bootstrap_cluster = Some(CLUSTER);
     let name = "n2".to_owned();
-    let n2 = NewcomerService {
+    let n2 = JoiningNodeService {
         name,
-        would_found,
+        bootstrap_cluster,
         incarnation: 12,
         feature_level: 8,
         is_restored: false,
@@ -222,18 +231,18 @@ async fn a_founder_at_the_address_of_another_is_not_taken_for_that_one() {
     let server = tonic::transport::Server::builder().add_service(v1::raft_server::RaftServer::new(n2));
     tokio::spawn(server.serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(listener)));
     let others = vec![("n1".to_owned(), url.clone()), ("n2".to_owned(), url)];
-    let answers = Newcomer { others, ..newcomer(would_found) }.ask_all().await;
+    let answers = JoiningNode { others, ..joining_node(bootstrap_cluster) }.ask_all().await;
     assert!(matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.starts_with("n2 is at its address")));
-    assert!(matches!(&answers[1].1, JoinAnswer::MayFound { own, .. } if own.incarnation == 12));
+    assert!(matches!(&answers[1].1, JoinAnswer::MayBootstrap { own, .. } if own.incarnation == 12));
 }
 
 #[tokio::test]
 async fn callers_that_settle_nothing_delay_the_bootstrap_but_cannot_block_it() {
-    let node = Newcomer {
+    let node = JoiningNode {
         name: "n1".to_owned(),
         incarnation: 1,
         feature_level: level::CURRENT,
-        would_found: Some(CLUSTER),
+        bootstrap_cluster: Some(CLUSTER),
         others: Vec::new(),
         has_lasting_address: true,
         is_local: true,
@@ -252,25 +261,25 @@ async fn callers_that_settle_nothing_delay_the_bootstrap_but_cannot_block_it() {
     let started = Instant::now();
     let result =
         tokio::time::timeout(20 * CALLER_PERIOD, node.ask(&mut callers, &watch::Sender::default())).await;
-    assert_eq!(result.expect("it is not blocked"), Ok(JoinResult::Founder(BTreeMap::new())));
+    assert_eq!(result.expect("it is not blocked"), Ok(JoinResult::Bootstrap(BTreeMap::new())));
     assert!(started.elapsed() >= CALLER_PERIOD);
 }
 
 #[tokio::test]
 async fn a_new_node_neither_joins_nor_bootstraps_with_a_peer_of_another_protocol() {
-    use crate::peer::testing::{self, Says};
+    use crate::peer::testing::{self, PeerClaims};
     const PEER: NodeId = NodeId::new(2);
-    let peer = testing::peer(Says { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
+    let peer = testing::peer(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
     let others = vec![("n2".to_owned(), peer.url.clone())];
-    let answers = Newcomer { others, ..newcomer(None) }.ask_all().await;
+    let answers = JoiningNode { others, ..joining_node(None) }.ask_all().await;
     assert!(
         matches!(&answers[0].1, JoinAnswer::Nothing(why) if why.contains("`lograft restore`")),
         "{answers:?}"
     );
 
-    let service = NewcomerService {
+    let service = JoiningNodeService {
         name: "n3".to_owned(),
-        would_found: Some(CLUSTER),
+        bootstrap_cluster: Some(CLUSTER),
         incarnation: 12,
         feature_level: level::CURRENT,
         is_restored: false,

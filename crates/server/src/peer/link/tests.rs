@@ -11,13 +11,13 @@ use lograft_types::{EntryId, EntryKind, EntryMeta, LogIndex, LogWrite, Term, Wri
 use tokio::time::timeout;
 
 use super::*;
-use crate::peer::testing::{self, Appends, AtPeer, Forwards, IDENTITY, Says, next};
+use crate::peer::testing::{self, Appends, AtPeer, Forwards, IDENTITY, PeerClaims, next};
 use crate::peer::wire::PROTOCOL;
 use lograft_actor::PeerEvent;
 
 const PEER: NodeId = NodeId::new(2);
 const ANOTHER: NodeId = NodeId::new(3);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A link to a peer, and what goes in and comes out at both ends.
 struct Bench {
@@ -41,15 +41,15 @@ impl Drop for Bench {
 
 impl Bench {
     async fn new() -> Self {
-        Self::with(Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await
+        Self::with(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await
     }
 
-    async fn with(says: Says) -> Self {
-        Self::over(says, Dialer::default()).await
+    async fn with(claims: PeerClaims) -> Self {
+        Self::over(claims, Dialer::default()).await
     }
 
-    async fn over(says: Says, dialer: Dialer) -> Self {
-        let peer = testing::peer(says).await;
+    async fn over(claims: PeerClaims, dialer: Dialer) -> Self {
+        let peer = testing::peer(claims).await;
 
         let data = tempfile::tempdir().unwrap();
         let (log, _) =
@@ -64,8 +64,8 @@ impl Bench {
             actor: actor.clone(),
             outbox: Arc::clone(&outbox),
             reader: log.reader(),
-            introduction: testing::own_introduction(),
-            silence: PATIENCE,
+            handshake_info: testing::local_handshake_info(),
+            silence: TIMEOUT,
             round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
         };
         let link = tokio::spawn(link.run());
@@ -73,10 +73,10 @@ impl Bench {
     }
 
     /// The next event for the actor, except those with which a link begins.
-    async fn told(&mut self) -> Event {
+    async fn next_event(&mut self) -> Event {
         loop {
-            let told = timeout(PATIENCE, self.lane.recv()).await.expect("the actor is told");
-            match told.expect("the link lives") {
+            let event = timeout(TIMEOUT, self.lane.recv()).await.expect("the actor is told");
+            match event.expect("the link lives") {
                 PeerEvent::Event(
                     Event::Handshake { .. } | Event::Linked { .. } | Event::Unreachable { .. },
                 ) => {}
@@ -99,7 +99,7 @@ impl Bench {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, waits).await.expect("there is a place for it");
+        timeout(TIMEOUT, waits).await.expect("there is a place for it");
     }
 
     /// Puts a write for the leader into the outbox, as soon as there is a link.
@@ -112,14 +112,14 @@ impl Bench {
                 tokio::task::yield_now().await;
             }
         };
-        timeout(PATIENCE, linked).await.expect("a link");
+        timeout(TIMEOUT, linked).await.expect("a link");
     }
 
     /// The link ends, and reports only that it is gone.
     async fn ends(&mut self) {
-        let told = self.told().await;
-        assert!(matches!(told, Event::LinkLost { to: PEER }), "{told:?}");
-        timeout(PATIENCE, &mut self.link).await.expect("it ends").expect("in order");
+        let event = self.next_event().await;
+        assert!(matches!(event, Event::LinkLost { to: PEER }), "{event:?}");
+        timeout(TIMEOUT, &mut self.link).await.expect("it ends").expect("in order");
         assert!(self.lane.is_empty(), "each request is reported once");
     }
 
@@ -143,10 +143,10 @@ async fn a_request_that_expires_in_the_outbox_was_not_taken_and_others_leave_wit
     // Real time must pass here.
     tokio::time::sleep(Duration::from_millis(20)).await;
     let (_appends, mut forwards) = bench.opened().await;
-    let told = bench.told().await;
+    let event = bench.next_event().await;
     let is_not_taken =
-        matches!(&told, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::NotTaken) });
-    assert!(is_not_taken, "{told:?}");
+        matches!(&event, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::NotTaken) });
+    assert!(is_not_taken, "{event:?}");
     let left = next(&mut forwards).await;
     assert_eq!(left.id, 2, "the first one never left");
     assert!((1..=59_980).contains(&left.timeout_ms), "{}", left.timeout_ms);
@@ -158,7 +158,7 @@ async fn a_request_that_expires_in_the_outbox_was_not_taken_and_others_leave_wit
     assert_eq!(next(&mut forwards).await.id, 3);
     forwards.answers.send(read_at(3, 10)).await.unwrap();
     for (wanted, index) in [(2, 9), (3, 10)] {
-        let Event::ForwardDone { id, result } = bench.told().await else { panic!() };
+        let Event::ForwardDone { id, result } = bench.next_event().await else { panic!() };
         assert_eq!(
             (id, result),
             (ForwardId(wanted), Ok(lograft_node::ForwardResponse::ReadAt(LogIndex::new(index))))
@@ -167,19 +167,19 @@ async fn a_request_that_expires_in_the_outbox_was_not_taken_and_others_leave_wit
 }
 
 #[tokio::test]
-async fn a_link_begins_with_an_introduction_of_both_sides_and_each_message_names_the_incarnation() {
+async fn a_link_begins_with_a_handshake_and_each_message_carries_the_incarnation() {
     let mut bench = Bench::new().await;
-    let hello = timeout(PATIENCE, bench.peer.handshakes.recv()).await.expect("in time").expect("a handshake");
+    let hello = timeout(TIMEOUT, bench.peer.handshakes.recv()).await.expect("in time").expect("a handshake");
     let envelope: Envelope = wire::envelope!(hello);
     assert_eq!(envelope, Envelope::between(IDENTITY, testing::INCARNATION, PEER));
-    assert_eq!(wire::introduction!(hello), testing::introduction());
-    let told = timeout(PATIENCE, bench.lane.recv()).await.expect("in time");
-    assert!(matches!(told, Some(PeerEvent::Event(Event::Unreachable { to: PEER }))), "{told:?}");
-    let told = timeout(PATIENCE, bench.lane.recv()).await.expect("in time");
-    let Some(PeerEvent::Event(Event::Handshake { from, introduction, watermark: _ })) = told else {
-        panic!("{told:?}")
+    assert_eq!(wire::handshake_info!(hello), testing::handshake_info());
+    let event = timeout(TIMEOUT, bench.lane.recv()).await.expect("in time");
+    assert!(matches!(event, Some(PeerEvent::Event(Event::Unreachable { to: PEER }))), "{event:?}");
+    let event = timeout(TIMEOUT, bench.lane.recv()).await.expect("in time");
+    let Some(PeerEvent::Event(Event::Handshake { from, handshake_info, watermark: _ })) = event else {
+        panic!("{event:?}")
     };
-    assert_eq!((from, introduction), (PEER, testing::introduction_of_peer(&bench.peer.url)));
+    assert_eq!((from, handshake_info), (PEER, testing::peer_handshake_info(&bench.peer.url)));
 
     let (_appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;
@@ -187,7 +187,7 @@ async fn a_link_begins_with_an_introduction_of_both_sides_and_each_message_names
 }
 
 #[tokio::test]
-async fn a_link_that_breaks_tells_what_was_lost_and_what_never_left() {
+async fn a_broken_link_reports_lost_and_unsent_requests() {
     let mut bench = Bench::new().await;
     let (appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;
@@ -195,26 +195,27 @@ async fn a_link_that_breaks_tells_what_was_lost_and_what_never_left() {
     // The peer ends the stream without a response.
     drop((appends, forwards));
     let Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::Lost { .. }) } =
-        bench.told().await
+        bench.next_event().await
     else {
         panic!("nobody can tell whether the write was applied")
     };
-    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }), "the core sends nothing twice");
+    assert!(matches!(bench.next_event().await, Event::LinkLost { to: PEER }), "the core sends nothing twice");
 
     // The next link breaks before it has opened its streams.
     bench.forward(2, 60_000).await;
     bench.peer.open.close();
-    let Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) } = bench.told().await
+    let Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) } =
+        bench.next_event().await
     else {
         panic!("it certainly never left")
     };
-    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }));
+    assert!(matches!(bench.next_event().await, Event::LinkLost { to: PEER }));
 }
 
 #[tokio::test]
 async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
-    let says = Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL };
-    let mut bench = Bench::over(says, Dialer::default().aging(Duration::from_secs(2))).await;
+    let claims = PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL };
+    let mut bench = Bench::over(claims, Dialer::default().with_max_age(Duration::from_secs(2))).await;
     let (mut heartbeats, mut forwards) = bench.opened().await;
     let mut entries = bench.peer.entries.take().expect("it is open");
     assert_closed_in_order(&mut entries).await;
@@ -228,8 +229,8 @@ async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
     }
     entries.answers.send(Ok(matched(PEER, 6))).await.unwrap();
     drop(entries);
-    assert!(matches!(bench.told().await, Event::PeerResponse { .. }));
-    assert!(matches!(bench.told().await, Event::LinkLost { to: PEER }));
+    assert!(matches!(bench.next_event().await, Event::PeerResponse { .. }));
+    assert!(matches!(bench.next_event().await, Event::LinkLost { to: PEER }));
     assert_closed_in_order(&mut heartbeats).await;
     assert_closed_in_order(&mut forwards).await;
 
@@ -238,24 +239,24 @@ async fn a_replaced_session_drains_without_holding_up_anything_but_entries() {
     bench.forward(3, 60_000).await;
     assert_eq!(next(&mut new_forwards).await.id, 3);
     forwards.answers.send(read_at(1, 9)).await.unwrap();
-    let told = bench.told().await;
-    assert!(matches!(&told, Event::ForwardDone { id: ForwardId(1), result: Ok(_) }), "{told:?}");
+    let event = bench.next_event().await;
+    assert!(matches!(&event, Event::ForwardDone { id: ForwardId(1), result: Ok(_) }), "{event:?}");
     drop(forwards);
-    let told = bench.told().await;
+    let event = bench.next_event().await;
     assert!(
-        matches!(&told, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::Lost { .. }) }),
-        "{told:?}"
+        matches!(&event, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::Lost { .. }) }),
+        "{event:?}"
     );
     assert!(!heartbeats.answers.is_closed(), "the peer would take a reset for a dead leader");
 }
 
 async fn assert_closed_in_order<Q, A>(stream: &mut testing::Stream<Q, A>) {
-    let end = timeout(PATIENCE, stream.requests.message()).await.expect("it is closed");
+    let end = timeout(TIMEOUT, stream.requests.message()).await.expect("it is closed");
     assert!(end.expect("in order").is_none());
 }
 
 #[tokio::test]
-async fn pitfall_95_what_became_of_a_request_is_told_although_the_link_breaks_while_the_lane_is_full() {
+async fn pitfall_95_a_requests_outcome_is_reported_although_the_link_breaks_while_the_lane_is_full() {
     let mut bench = Bench::new().await;
     let (appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;
@@ -268,7 +269,7 @@ async fn pitfall_95_what_became_of_a_request_is_told_although_the_link_breaks_wh
     drop((appends, forwards));
     let mut done = Vec::new();
     loop {
-        match bench.told().await {
+        match bench.next_event().await {
             Event::ForwardDone { id, result } => done.push((id, result)),
             Event::LinkLost { .. } => break,
             Event::Refused => {}
@@ -281,27 +282,27 @@ async fn pitfall_95_what_became_of_a_request_is_told_although_the_link_breaks_wh
 }
 
 #[tokio::test]
-async fn a_link_that_is_not_needed_any_more_tells_what_was_lost_and_what_never_left_and_ends() {
+async fn a_closed_link_reports_lost_and_unsent_requests_and_exits() {
     let mut bench = Bench::new().await;
     let (appends, mut forwards) = bench.opened().await;
     bench.forward(1, 60_000).await;
     assert_eq!(next(&mut forwards).await.id, 1);
     bench.outbox.close();
-    let told = bench.told().await;
+    let event = bench.next_event().await;
     let is_lost =
-        matches!(&told, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::Lost { .. }) });
-    assert!(is_lost, "nobody can tell whether the write was applied: {told:?}");
+        matches!(&event, Event::ForwardDone { id: ForwardId(1), result: Err(ForwardFailure::Lost { .. }) });
+    assert!(is_lost, "nobody can tell whether the write was applied: {event:?}");
     bench.ends().await;
-    timeout(PATIENCE, appends.answers.closed()).await.expect("the connection is closed");
+    timeout(TIMEOUT, appends.answers.closed()).await.expect("the connection is closed");
 
     // The streams are not open yet.
     let mut bench = Bench::new().await;
     bench.forward(2, 60_000).await;
     bench.outbox.close();
-    let told = bench.told().await;
+    let event = bench.next_event().await;
     let is_not_taken =
-        matches!(&told, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) });
-    assert!(is_not_taken, "it certainly never left: {told:?}");
+        matches!(&event, Event::ForwardDone { id: ForwardId(2), result: Err(ForwardFailure::NotTaken) });
+    assert!(is_not_taken, "it certainly never left: {event:?}");
     bench.ends().await;
 }
 
@@ -311,13 +312,14 @@ async fn a_link_keeps_serving_until_its_replacement_is_connected() {
     let (mut heartbeats, mut forwards) = bench.opened().await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     bench.looked_for.send_replace(vec![format!("http://{}", silent.local_addr().unwrap())]);
-    let _attempt = timeout(PATIENCE, silent.accept()).await.expect("it dials the new URL");
+    let _attempt = timeout(TIMEOUT, silent.accept()).await.expect("it dials the new URL");
     bench.outbox.push(PeerMessage::Heartbeat(heartbeat(7)));
     assert_eq!(next(&mut heartbeats).await.request_id, 7);
     bench.forward(1, 60_000).await;
     assert_eq!(next(&mut forwards).await.id, 1);
 
-    let mut moved = testing::peer(Says { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await;
+    let mut moved =
+        testing::peer(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: PROTOCOL }).await;
     bench.looked_for.send_replace(vec![moved.url.clone()]);
     assert_closed_in_order(&mut bench.peer.entries.take().expect("it is open")).await;
     let _streams = moved.opened().await;
@@ -340,7 +342,7 @@ async fn heartbeats_pass_entries_that_the_peer_does_not_read() {
 }
 
 #[tokio::test]
-async fn a_peer_is_found_although_something_at_its_other_address_accepts_connections_and_says_nothing() {
+async fn a_peer_is_found_although_its_other_address_accepts_connections_and_hangs() {
     let mut bench = Bench::new().await;
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = vec![format!("http://{}", silent.local_addr().unwrap()), bench.peer.url.clone()];
@@ -360,17 +362,17 @@ async fn a_peer_without_an_address_gets_no_link_and_its_link_ends_when_it_is_not
         actor: bench.actor.clone(),
         outbox: Arc::new(Outbox::new(&Limits::default())),
         reader: bench.log.reader(),
-        introduction: testing::own_introduction(),
-        silence: PATIENCE,
+        handshake_info: testing::local_handshake_info(),
+        silence: TIMEOUT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
     };
     let Err(broken) = link.connect("").await else { panic!("there is nothing to connect to") };
-    assert!(matches!(broken, Broken::Connect(_)), "{broken}");
+    assert!(matches!(broken, LinkError::Connect(_)), "{broken}");
     let outbox = Arc::clone(&link.outbox);
     bench.link.abort();
     bench.link = tokio::spawn(link.run());
     outbox.close();
-    timeout(PATIENCE, &mut bench.link).await.expect("it ends").expect("in order");
+    timeout(TIMEOUT, &mut bench.link).await.expect("it ends").expect("in order");
 }
 
 #[tokio::test]
@@ -412,7 +414,7 @@ async fn entries_that_were_replaced_or_are_not_there_yet_do_not_leave() {
 }
 
 #[tokio::test]
-async fn an_entry_that_is_damaged_in_the_log_is_reported_to_the_node() {
+async fn a_corrupt_log_entry_is_reported_to_the_node() {
     let mut bench = Bench::new().await;
     let (_appends, _forwards) = bench.opened().await;
     let entry = |index: u64| Entry {
@@ -446,8 +448,8 @@ async fn an_entry_that_is_damaged_in_the_log_is_reported_to_the_node() {
         clipped: false,
     };
     bench.outbox.push(PeerMessage::Append { request, payloads: Payloads::InLog });
-    let told = bench.told().await;
-    let Event::EntryDamaged { index, reason } = told else { panic!("{told:?}") };
+    let event = bench.next_event().await;
+    let Event::EntryCorrupt { index, reason } = event else { panic!("{event:?}") };
     assert_eq!(index, LogIndex::new(2));
     assert!(reason.contains("0000000000000001.log"), "{reason}");
 }
@@ -488,27 +490,27 @@ async fn an_acknowledgement_for_another_node_is_refused_and_counted() {
     for from in [ANOTHER, PEER] {
         appends.answers.send(Ok(matched(from, request_id))).await.unwrap();
     }
-    let told = bench.told().await;
-    assert!(matches!(told, Event::Refused), "{told:?}");
-    let told = bench.told().await;
-    assert!(matches!(told, Event::PeerResponse { envelope: Envelope { from: PEER, .. }, .. }), "{told:?}");
+    let event = bench.next_event().await;
+    assert!(matches!(event, Event::Refused), "{event:?}");
+    let event = bench.next_event().await;
+    assert!(matches!(event, Event::PeerResponse { envelope: Envelope { from: PEER, .. }, .. }), "{event:?}");
 }
 
 #[tokio::test]
-async fn a_notice_is_held_only_while_the_peer_says_that_it_has_no_clients() {
+async fn a_notice_is_held_only_while_the_peer_reports_no_clients() {
     let mut bench = Bench::new().await;
     let (mut appends, _forwards) = bench.opened().await;
     let notice =
         |request_id| PeerMessage::Heartbeat(AppendEntries { is_notice: true, ..heartbeat(request_id) });
     let answer = |has_no_clients| v1::AppendEntriesResponse { has_no_clients, ..matched(PEER, 1) };
     appends.answers.send(Ok(answer(true))).await.unwrap();
-    bench.told().await;
+    bench.next_event().await;
     bench.outbox.push(notice(2));
     assert_eq!(next(&mut appends).await.request_id, 2);
     bench.outbox.push(notice(3));
     // Whatever could leave has left when this has come back.
     appends.answers.send(Ok(answer(true))).await.unwrap();
-    bench.told().await;
+    bench.next_event().await;
     bench.outbox.push(notice(4));
     appends.answers.send(Ok(answer(false))).await.unwrap();
     assert_eq!(next(&mut appends).await.request_id, 4);
@@ -517,7 +519,7 @@ async fn a_notice_is_held_only_while_the_peer_says_that_it_has_no_clients() {
 #[tokio::test]
 async fn a_vote_for_another_node_is_refused_and_counted() {
     for (with_votes, counts) in [(PEER, true), (ANOTHER, false)] {
-        let mut bench = Bench::with(Says { in_handshake: PEER, with_votes, protocol: PROTOCOL }).await;
+        let mut bench = Bench::with(PeerClaims { in_handshake: PEER, with_votes, protocol: PROTOCOL }).await;
         // A vote request waits for the link.
         let vote = RequestVote {
             term: Term::new(1),
@@ -527,30 +529,31 @@ async fn a_vote_for_another_node_is_refused_and_counted() {
         };
         bench.outbox.push(PeerMessage::Vote(vote));
         let _streams = bench.opened().await;
-        let told = bench.told().await;
-        assert_eq!(matches!(told, Event::PeerResponse { .. }), counts, "{told:?}");
-        assert_eq!(matches!(told, Event::Refused), !counts, "{told:?}");
+        let event = bench.next_event().await;
+        assert_eq!(matches!(event, Event::PeerResponse { .. }), counts, "{event:?}");
+        assert_eq!(matches!(event, Event::Refused), !counts, "{event:?}");
     }
 }
 
 #[tokio::test]
 async fn another_node_at_the_address_of_a_peer_gets_no_link() {
-    let mut bench = Bench::with(Says { in_handshake: ANOTHER, with_votes: PEER, protocol: PROTOCOL }).await;
-    let told = bench.told().await;
-    assert!(matches!(told, Event::Refused), "{told:?}");
+    let mut bench =
+        Bench::with(PeerClaims { in_handshake: ANOTHER, with_votes: PEER, protocol: PROTOCOL }).await;
+    let event = bench.next_event().await;
+    assert!(matches!(event, Event::Refused), "{event:?}");
 }
 
 #[tokio::test]
 async fn a_peer_of_another_protocol_gets_no_link() {
-    let mut bench = Bench::with(Says { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
-    let told = bench.told().await;
-    assert!(matches!(told, Event::Refused), "{told:?}");
+    let mut bench = Bench::with(PeerClaims { in_handshake: PEER, with_votes: PEER, protocol: 0 }).await;
+    let event = bench.next_event().await;
+    assert!(matches!(event, Event::Refused), "{event:?}");
 }
 
 #[tokio::test]
-async fn a_directory_of_another_life_of_the_cluster_gets_no_link() {
+async fn a_peer_of_another_incarnation_gets_no_link() {
     let mut bench = Bench::new().await;
-    bench.outbox.remember(DiskWatermark { incarnation: 99, ..DiskWatermark::default() });
-    let told = bench.told().await;
-    assert!(matches!(told, Event::Refused), "{told:?}");
+    bench.outbox.set_watermark(DiskWatermark { incarnation: 99, ..DiskWatermark::default() });
+    let event = bench.next_event().await;
+    assert!(matches!(event, Event::Refused), "{event:?}");
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use lograft_node::limits::Limits;
 use lograft_raft::InstallSnapshotResponse;
-use lograft_storage::database::{SnapshotId, database_path};
+use lograft_storage::snapshot::{SnapshotId, snapshot_path};
 use lograft_types::{EntryId, Identity, LogIndex, Member, NodeId};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -57,10 +57,15 @@ impl Source {
         wire::install_to_wire(envelope, Term::new(term), &self.info)
     }
 
-    fn chunk(&self, of: &v1::InstallSnapshotRequest, offset: u64) -> v1::InstallSnapshotRequest {
+    fn chunk(&self, announcement: &v1::InstallSnapshotRequest, offset: u64) -> v1::InstallSnapshotRequest {
         let end = (offset + CHUNK).min(self.info.size_bytes);
         let data = self.bytes[usize::try_from(offset).unwrap()..usize::try_from(end).unwrap()].to_vec();
-        v1::InstallSnapshotRequest { offset, crc32c: crc32c::crc32c(&data), data: data.into(), ..of.clone() }
+        v1::InstallSnapshotRequest {
+            offset,
+            crc32c: crc32c::crc32c(&data),
+            data: data.into(),
+            ..announcement.clone()
+        }
     }
 }
 
@@ -115,11 +120,11 @@ impl Bench {
         let limits = Limits::default();
         let (handle, _script) = scripted_node::node(limits);
         let (port, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
-        let introduction = testing::own_introduction();
+        let handshake_info = testing::local_handshake_info();
         let data = tempfile::tempdir().unwrap();
         let files = SnapshotFiles::new(data.path(), CLUSTER);
         let (stop, stopping) = watch::channel(false);
-        let service = RaftService::new(port.clone(), handle.clone(), introduction, files, stopping.clone());
+        let service = RaftService::new(port.clone(), handle.clone(), handshake_info, files, stopping.clone());
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let mut routes = peer_router(handle, Gate::new(service));
@@ -143,7 +148,7 @@ impl Bench {
     }
 
     /// Waits until the node is told of a file, and responds with `answer`.
-    async fn node_says(&mut self, answer: PeerResult) -> InstallRequest {
+    async fn node_responds(&mut self, answer: PeerResult) -> InstallRequest {
         loop {
             match timeout(WAIT, self.lane.recv()).await.expect("the node is asked").expect("it lives") {
                 PeerEvent::Call { request: PeerRequest::Install(install), waiting, .. } => {
@@ -159,7 +164,7 @@ impl Bench {
     /// Opens a stream with a file that the node wants. Returns the stream and the offset to begin at.
     async fn wanted(&mut self, source: &Source, from: NodeId, term: u64) -> (Sending, u64) {
         let mut sending = self.open(source.announcement(from, term)).await;
-        let install = self.node_says(Err(Refusal::FileWanted(source.info.last.index))).await;
+        let install = self.node_responds(Err(Refusal::SnapshotNeeded(source.info.last.index))).await;
         assert_eq!((install.leader, install.term.get(), install.received), (from, term, None));
         assert_eq!((install.file.id, install.file.last), (source.info.id, source.info.last));
         let answer = sending.answer().await.expect("it may go on");
@@ -175,14 +180,14 @@ impl Bench {
     }
 
     fn path(&self, source: &Source) -> PathBuf {
-        database_path(self.data.path(), source.info.last.index)
+        snapshot_path(self.data.path(), source.info.last.index)
     }
 
     /// Sends the rest, lets the node install the file, and checks that it equals the sender's.
     async fn arrives(&mut self, source: &Source, mut sending: Sending, offset: u64) {
         sending.send_up_to(source, offset, source.info.size_bytes).await;
         let (term, index) = (sending.announcement.term, source.info.last.index.get());
-        let install = self.node_says(says(sending.announcement.from, term, index, true)).await;
+        let install = self.node_responds(install_result(sending.announcement.from, term, index, true)).await;
         assert_eq!(install.received.expect("the configuration").voters.len(), 3);
         assert_eq!(install.file, SnapshotInfo { keys: 0, ..source.info });
         let last = sending.last().await.expect("it is installed");
@@ -194,7 +199,7 @@ impl Bench {
     }
 }
 
-fn says(to: u64, term: u64, commit: u64, installed: bool) -> PeerResult {
+fn install_result(to: u64, term: u64, commit: u64, installed: bool) -> PeerResult {
     let response =
         InstallSnapshotResponse { term: Term::new(term), commit: LogIndex::new(commit), installed };
     Ok((NodeId::new(to), raft::Response::InstallSnapshot(response)))
@@ -207,7 +212,7 @@ async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_anoth
     let source = Source::new(300).await;
     for is_sent_ahead in [false, true] {
         let mut bench = Bench::shown(Some(Arc::new(Certificate::read(signed.der()).unwrap()))).await;
-        bench.actor.knows(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
+        bench.actor.set_members(vec![Member { id: LEADER, name: "n2".to_owned(), peer_urls: Vec::new() }]);
         let mut first = source.announcement(NodeId::new(77), 3);
         if is_sent_ahead {
             (first.crc32c, first.data) = (crc32c::crc32c(&source.bytes), source.bytes.clone().into());
@@ -215,8 +220,8 @@ async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_anoth
         let mut sending = bench.open(first).await;
         let asked = timeout(WAIT, bench.lane.recv()).await.expect("the node is asked");
         let Some(PeerEvent::Call { waiting, .. }) = asked else { panic!("{asked:?}") };
-        bench.actor.knows(Vec::new());
-        waiting.respond.send(Err(Refusal::FileWanted(source.info.last.index))).unwrap();
+        bench.actor.set_members(Vec::new());
+        waiting.respond.send(Err(Refusal::SnapshotNeeded(source.info.last.index))).unwrap();
         let offset = sending.answer().await.expect("its first message was proved").next_offset;
         assert_eq!(offset == source.info.size_bytes, is_sent_ahead);
         if !is_sent_ahead {
@@ -228,7 +233,7 @@ async fn a_member_that_is_removed_cannot_finish_a_file_that_it_began_under_anoth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_has_its_name_before_the_node_hears_of_it() {
+async fn a_snapshot_is_renamed_before_the_node_is_notified() {
     let (mut bench, source) = (Bench::new().await, Source::new(300).await);
     let (sending, offset) = bench.wanted(&source, LEADER, 3).await;
     assert_eq!(offset, 0);
@@ -240,7 +245,7 @@ async fn a_file_that_the_node_does_not_need_is_not_received() {
     let (mut bench, source) = (Bench::new().await, Source::new(10).await);
     for (term, installed) in [(3, true), (7, false)] {
         let mut sending = bench.open(source.announcement(LEADER, 3)).await;
-        bench.node_says(says(LEADER.get(), term, 40, installed)).await;
+        bench.node_responds(install_result(LEADER.get(), term, 40, installed)).await;
         let last = sending.last().await.expect("the response is the node's");
         assert_eq!((last.term, last.commit_index, last.installed), (term, 40, installed));
     }
@@ -248,7 +253,7 @@ async fn a_file_that_the_node_does_not_need_is_not_received() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_46_a_transfer_goes_on_where_the_sender_died_also_under_another_leader() {
+async fn pitfall_41_46_a_transfer_resumes_where_the_sender_died_even_under_another_leader() {
     let (mut bench, source) = (Bench::new().await, Source::new(300).await);
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     let offset = sending.send_up_to(&source, offset, 2 * CHUNK).await;
@@ -264,13 +269,13 @@ async fn pitfall_41_46_a_transfer_goes_on_where_the_sender_died_also_under_anoth
     assert_eq!(replaced.code(), Code::Aborted, "{replaced}");
     // A transfer that an old leader begins now does not take the turn.
     let mut old = bench.open(source.announcement(LEADER, 3)).await;
-    bench.node_says(Err(Refusal::FileWanted(source.info.last.index))).await;
+    bench.node_responds(Err(Refusal::SnapshotNeeded(source.info.last.index))).await;
     assert_eq!(old.answer().await.expect_err("it is too late").code(), Code::Aborted);
     bench.arrives(&source, next, offset).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_another_file_takes_the_place_of_what_has_arrived() {
+async fn pitfall_41_another_snapshot_replaces_a_partial_one() {
     let (mut bench, first, second) = (Bench::new().await, Source::new(300).await, Source::new(310).await);
     let (mut sending, offset) = bench.wanted(&first, LEADER, 3).await;
     sending.send_up_to(&first, offset, 2 * CHUNK).await;
@@ -285,7 +290,7 @@ async fn pitfall_41_a_file_that_arrived_under_an_old_leader_is_not_sent_again() 
     let (mut bench, source) = (Bench::new().await, Source::new(100).await);
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     sending.send_up_to(&source, offset, source.info.size_bytes).await;
-    bench.node_says(says(LEADER.get(), 4, 0, false)).await;
+    bench.node_responds(install_result(LEADER.get(), 4, 0, false)).await;
     let last = sending.last().await.expect("a response");
     assert_eq!((last.term, last.installed), (4, false));
     let (sending, offset) = bench.wanted(&source, NEXT_LEADER, 4).await;
@@ -294,7 +299,7 @@ async fn pitfall_41_a_file_that_arrived_under_an_old_leader_is_not_sent_again() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_does_not_fit_is_refused_and_changes_nothing() {
+async fn an_invalid_chunk_is_refused_and_changes_nothing() {
     let (mut bench, source) = (Bench::new().await, Source::new(300).await);
     let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
     let offset = sending.send_up_to(&source, offset, CHUNK).await;
@@ -308,7 +313,7 @@ async fn what_does_not_fit_is_refused_and_changes_nothing() {
     let long = |bytes: usize| (vec![0; bytes], crc32c::crc32c(&vec![0; bytes]));
     let (past, past_crc) = long(CHUNK as usize);
     let (huge, huge_crc) = long(MAX_CHUNK_BYTES + 1);
-    let unfit = [
+    let invalid = [
         (Code::OutOfRange, v1::InstallSnapshotRequest { offset: offset + 1, ..good.clone() }),
         (
             Code::OutOfRange,
@@ -335,7 +340,7 @@ async fn what_does_not_fit_is_refused_and_changes_nothing() {
         (Code::InvalidArgument, v1::InstallSnapshotRequest { size_bytes: size + 1, ..good.clone() }),
         (Code::InvalidArgument, v1::InstallSnapshotRequest { term: 4, ..good.clone() }),
     ];
-    for (code, message) in unfit {
+    for (code, message) in invalid {
         let (mut sending, again) = bench.wanted(&source, LEADER, 3).await;
         assert_eq!(again, offset, "nothing has changed");
         sending.send(message).await;
@@ -360,7 +365,7 @@ async fn absurd_sizes_are_refused_before_anything_is_written() {
     for (size_bytes, code) in sizes {
         let announcement = source.announcement(LEADER, 3);
         let mut sending = bench.open(v1::InstallSnapshotRequest { size_bytes, ..announcement }).await;
-        bench.node_says(Err(Refusal::FileWanted(source.info.last.index))).await;
+        bench.node_responds(Err(Refusal::SnapshotNeeded(source.info.last.index))).await;
         let refused = sending.answer().await.expect_err("refused");
         assert_eq!(refused.code(), code, "{refused}");
         assert_eq!(bench.names(), [""; 0]);
@@ -370,19 +375,19 @@ async fn absurd_sizes_are_refused_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_that_is_not_what_was_announced_is_dropped_and_the_node_never_hears_of_it() {
+async fn a_snapshot_that_differs_from_its_announcement_is_dropped_without_notifying_the_node() {
     let (mut bench, mut source) = (Bench::new().await, Source::new(100).await);
-    let right = source.info;
-    let other_term = EntryId::new(Term::new(FILE_TERM.get() - 1), right.last.index);
-    let other_id = SnapshotId { crc32c: right.id.crc32c ^ 1, ..right.id };
+    let correct = source.info;
+    let other_term = EntryId::new(Term::new(FILE_TERM.get() - 1), correct.last.index);
+    let other_id = SnapshotId { crc32c: correct.id.crc32c ^ 1, ..correct.id };
     let whole = source.bytes.clone();
-    let mut damaged = whole.clone();
-    damaged[1000] ^= 1;
+    let mut corrupt = whole.clone();
+    corrupt[1000] ^= 1;
     for (info, bytes) in [
-        (right, damaged),
-        (SnapshotInfo { last: other_term, ..right }, whole.clone()),
-        (SnapshotInfo { id: other_id, ..right }, whole.clone()),
-        (SnapshotInfo { size_bytes: right.size_bytes - 1, ..right }, whole.clone()),
+        (correct, corrupt),
+        (SnapshotInfo { last: other_term, ..correct }, whole.clone()),
+        (SnapshotInfo { id: other_id, ..correct }, whole.clone()),
+        (SnapshotInfo { size_bytes: correct.size_bytes - 1, ..correct }, whole.clone()),
     ] {
         (source.info, source.bytes) = (info, bytes);
         let (mut sending, offset) = bench.wanted(&source, LEADER, 3).await;
@@ -392,7 +397,7 @@ async fn a_file_that_is_not_what_was_announced_is_dropped_and_the_node_never_hea
         assert_eq!(refused.code(), Code::DataLoss, "{refused}");
         assert_eq!(bench.names(), [""; 0]);
     }
-    (source.info, source.bytes) = (right, whole);
+    (source.info, source.bytes) = (correct, whole);
     let (sending, offset) = bench.wanted(&source, LEADER, 3).await;
     bench.arrives(&source, sending, offset).await;
 }

@@ -13,13 +13,13 @@ use tonic::{Status, Streaming};
 use tracing::debug;
 
 use super::{BoxStream, gone, refused, use_slot};
-use crate::peer::proof::Proof;
+use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::tasks::spawn;
 use lograft_actor::{Activity, PeerHandle};
 use lograft_proto::v1;
 
-/// Begins to hand these requests to the actor, of which `most` may be unanswered at a time. Returns their responses.
+/// Begins to hand these requests to the actor, of which `max_requests` may be unanswered at a time. Returns their responses.
 ///
 /// A notice that matches gets none. Each response says whether anybody waits here for the next notice.
 ///
@@ -27,22 +27,22 @@ use lograft_proto::v1;
 /// The node has stopped.
 pub(super) async fn open(
     actor: PeerHandle,
-    proof: Proof,
+    auth: PeerAuth,
     activity: Activity,
     requests: Streaming<v1::AppendEntriesRequest>,
-    most: usize,
+    max_requests: usize,
 ) -> Result<BoxStream<v1::AppendEntriesResponse>, Status> {
     // One more than there can be requests: for the refusal of an invalid message.
-    let (answers, answered) = mpsc::channel(most + 1);
+    let (answers, answered) = mpsc::channel(max_requests + 1);
     let reply_to = actor.stream_opened(&answers, activity).await.map_err(gone)?;
-    let (slots, notice) = (Arc::new(Semaphore::new(most)), Arc::default());
+    let (slots, notice) = (Arc::new(Semaphore::new(max_requests)), Arc::default());
     let receiver = AppendReceiver {
         actor: actor.clone(),
-        proof,
+        auth,
         reply_to,
         answers,
         slots: Arc::clone(&slots),
-        most,
+        max_requests,
         notice: Arc::clone(&notice),
     };
     spawn(receiver.run(requests));
@@ -51,8 +51,9 @@ pub(super) async fn open(
         match answer {
             Ok((to, raft::Response::AppendEntries(response))) => {
                 let mut notice = notice.lock().unwrap_or_else(PoisonError::into_inner);
-                let is_of_notice = notice.take_if(|id| *id == response.request_id).is_some();
-                let is_wanted = !is_of_notice || !matches!(response.result, AppendResult::Matched { .. });
+                let is_notice_response = notice.take_if(|id| *id == response.request_id).is_some();
+                let is_wanted =
+                    !is_notice_response || !matches!(response.result, AppendResult::Matched { .. });
                 is_wanted.then(|| {
                     let response = wire::append_response_to_wire(actor.envelope_to(to), &response);
                     let has_no_clients = !actor.has_clients().load(Ordering::Relaxed);
@@ -68,13 +69,13 @@ pub(super) async fn open(
 /// Reads one stream of appends and hands the requests to the actor.
 struct AppendReceiver {
     actor: PeerHandle,
-    proof: Proof,
+    auth: PeerAuth,
     reply_to: raft::ReplyTo,
     answers: mpsc::Sender<PeerResult>,
     /// One for each request that may be unanswered at a time.
     slots: Arc<Semaphore>,
     /// The number of slots.
-    most: usize,
+    max_requests: usize,
     /// The id of the latest notice, until its response is made.
     notice: Arc<Mutex<Option<u64>>>,
 }
@@ -109,7 +110,7 @@ impl AppendReceiver {
                 },
                 Ok(None) => return self.answered().await,
                 Err(status) => {
-                    debug!(status = wording::of_status(&status), "a stream of appends broke");
+                    debug!(status = wording::status_message(&status), "a stream of appends broke");
                     return false;
                 }
             }
@@ -121,7 +122,7 @@ impl AppendReceiver {
             *self.notice.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.request_id);
         }
         let (envelope, request) = wire::append_from_wire(message)?;
-        self.proof.check(envelope.from).await?;
+        self.auth.check(envelope.from).await?;
         Ok((envelope, request))
     }
 
@@ -137,7 +138,7 @@ impl AppendReceiver {
     /// The sender has closed its side but still expects its responses. Returns whether all were delivered.
     async fn answered(&self) -> bool {
         // The end of the stream has used up one slot.
-        let others = u32::try_from(self.most - 1).unwrap_or(u32::MAX);
+        let others = u32::try_from(self.max_requests - 1).unwrap_or(u32::MAX);
         tokio::select! {
             _ = self.slots.acquire_many(others) => true,
             () = self.answers.closed() => false,

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tonic::Streaming;
 
 use super::{RaftService, refused, use_slot};
-use crate::peer::proof::Proof;
+use crate::peer::auth::PeerAuth;
 use crate::peer::wire;
 use lograft_actor::ForwardResult;
 use lograft_actor::tenants::Tenant;
@@ -20,7 +20,7 @@ use lograft_proto::v1;
 /// Hands the requests of one stream to the actor, each with one of the `slots`.
 pub(super) async fn receive(
     service: RaftService,
-    mut proof: Proof,
+    mut auth: PeerAuth,
     mut stream: Streaming<v1::ForwardRequest>,
     answers: mpsc::Sender<ForwardResult>,
     slots: Arc<Semaphore>,
@@ -43,9 +43,9 @@ pub(super) async fn receive(
         let traceparent = std::mem::take(&mut message.traceparent);
         let timeout = Duration::from_millis(message.timeout_ms);
         let from = NodeId::new(message.from);
-        let tenant = Tenant::of(message.tenant, from);
+        let tenant = Tenant::forwarded(message.tenant, from);
         let admitted = match service.admit(wire::envelope!(message)).await {
-            Ok(()) => proof.check_member(from).await.map_err(|refusal| refused(&refusal)),
+            Ok(()) => auth.check_member(from).await.map_err(|refusal| refused(&refusal)),
             Err(status) => Err(status),
         };
         let submit =

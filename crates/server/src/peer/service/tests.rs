@@ -23,7 +23,7 @@ use lograft_proto::v1::raft_client::RaftClient;
 
 const IDENTITY: Identity = Identity { cluster: scripted_node::CLUSTER, node: scripted_node::NODE };
 const PEER: NodeId = NodeId::new(2);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client of the service, and what the actor would receive.
 async fn open(limits: Limits) -> (RaftClient<Channel>, mpsc::Receiver<PeerEvent>) {
@@ -45,14 +45,14 @@ async fn serve_for(
     actor: PeerHandle,
     handle: NodeHandle,
 ) -> (RaftClient<Channel>, watch::Sender<bool>, JoinHandle<()>) {
-    let introduction = testing::own_introduction();
+    let handshake_info = testing::local_handshake_info();
     let (stop, stopping) = watch::channel(false);
     let data = tempfile::tempdir().unwrap();
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    let service = Gate::new(RaftService::new(actor, handle.clone(), introduction, files, stopping));
+    let service = Gate::new(RaftService::new(actor, handle.clone(), handshake_info, files, stopping));
     let listener = Listener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
-    let port = Port::new(Audience::Peers, peer_router(handle, service), 8, Grace(PATIENCE));
+    let port = Port::new(Audience::Peers, peer_router(handle, service), 8, Grace(TIMEOUT));
     let server = tokio::spawn(serve(listener, port, stop_after(stop.clone())));
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
     (RaftClient::new(channel), stop, server)
@@ -86,12 +86,12 @@ fn matched(request_id: u64) -> PeerResult {
     Ok((PEER, raft::Response::AppendEntries(response)))
 }
 
-async fn hear(lane: &mut mpsc::Receiver<PeerEvent>) -> PeerEvent {
-    timeout(PATIENCE, lane.recv()).await.expect("the actor receives it").expect("the service is alive")
+async fn next_event(lane: &mut mpsc::Receiver<PeerEvent>) -> PeerEvent {
+    timeout(TIMEOUT, lane.recv()).await.expect("the actor receives it").expect("the service is alive")
 }
 
-async fn hear_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Sender<PeerResult>) {
-    match hear(lane).await {
+async fn expect_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Sender<PeerResult>) {
+    match next_event(lane).await {
         PeerEvent::StreamOpened { reply_to, stream } => (
             reply_to,
             stream.responses.and_then(|responses| responses.upgrade()).expect("a stream of appends"),
@@ -100,8 +100,8 @@ async fn hear_opened(lane: &mut mpsc::Receiver<PeerEvent>) -> (ReplyTo, mpsc::Se
     }
 }
 
-async fn hear_append(lane: &mut mpsc::Receiver<PeerEvent>) -> u64 {
-    match hear(lane).await {
+async fn expect_append(lane: &mut mpsc::Receiver<PeerEvent>) -> u64 {
+    match next_event(lane).await {
         PeerEvent::Append { request: PeerRequest::Append(append), .. } => append.request_id,
         other => panic!("{other:?}"),
     }
@@ -113,7 +113,7 @@ async fn a_notice_gets_a_response_only_if_it_does_not_match() {
     let notice = |id| v1::AppendEntriesRequest { is_notice: true, ..append(id) };
     let requests = tokio_stream::iter([notice(1), notice(2), append(3)]);
     let answers = tokio::spawn(async move { client.append_entries(requests).await.unwrap().into_inner() });
-    let (_, to_peer) = hear_opened(&mut lane).await;
+    let (_, to_peer) = expect_opened(&mut lane).await;
     let Ok((_, raft::Response::AppendEntries(second))) = matched(2) else { panic!() };
     let refused = AppendEntriesResponse {
         result: AppendResult::Conflict { conflict: lograft_types::EntryId::ORIGIN },
@@ -121,16 +121,16 @@ async fn a_notice_gets_a_response_only_if_it_does_not_match() {
     };
     // The next request is read only if the one before it has given its slot back.
     for response in [matched(1), Ok((PEER, raft::Response::AppendEntries(refused))), matched(3)] {
-        hear_append(&mut lane).await;
+        expect_append(&mut lane).await;
         to_peer.try_send(response).unwrap();
     }
     let answers =
         answers.await.unwrap().take(2).map(|answer| answer.map(|it| (it.request_id, it.success)).unwrap());
-    assert_eq!(timeout(PATIENCE, answers.collect::<Vec<_>>()).await.unwrap(), [(2, false), (3, true)]);
+    assert_eq!(timeout(TIMEOUT, answers.collect::<Vec<_>>()).await.unwrap(), [(2, false), (3, true)]);
 }
 
 #[tokio::test]
-async fn a_response_says_whether_the_node_has_clients() {
+async fn a_response_reports_whether_the_node_has_clients() {
     for has_clients in [false, true] {
         let (actor, mut lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         actor.has_clients().store(has_clients, std::sync::atomic::Ordering::Relaxed);
@@ -138,36 +138,36 @@ async fn a_response_says_whether_the_node_has_clients() {
         let (mut client, _stop, _server) = serve_for(actor, handle).await;
         let answers =
             tokio::spawn(async move { client.append_entries(tokio_stream::iter([append(1)])).await });
-        let (_, to_peer) = hear_opened(&mut lane).await;
-        to_peer.try_send(matched(hear_append(&mut lane).await)).unwrap();
+        let (_, to_peer) = expect_opened(&mut lane).await;
+        to_peer.try_send(matched(expect_append(&mut lane).await)).unwrap();
         let answer = answers.await.unwrap().unwrap().into_inner().message().await.unwrap().unwrap();
         assert_eq!(answer.has_no_clients, !has_clients);
     }
 }
 
 #[tokio::test]
-async fn what_was_asked_is_answered_after_the_sender_has_closed_its_side() {
+async fn pending_requests_get_responses_after_the_sender_half_closes() {
     let (mut client, mut lane) = open(Limits::default()).await;
     let both = tokio_stream::iter([append(1), append(2)]);
     let answers = tokio::spawn(async move { client.append_entries(both).await.unwrap().into_inner() });
-    let (reply_to, to_peer) = hear_opened(&mut lane).await;
-    assert_eq!((hear_append(&mut lane).await, hear_append(&mut lane).await), (1, 2));
+    let (reply_to, to_peer) = expect_opened(&mut lane).await;
+    assert_eq!((expect_append(&mut lane).await, expect_append(&mut lane).await), (1, 2));
     let mut answers = answers.await.unwrap();
     // The responses come late, as they do when they wait for the disk.
     for request_id in [1, 2] {
         assert!(lane.try_recv().is_err(), "the stream ended although responses are pending");
         to_peer.try_send(matched(request_id)).unwrap();
-        let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap();
+        let answer = timeout(TIMEOUT, answers.next()).await.unwrap().unwrap().unwrap();
         assert_eq!((answer.request_id, answer.success), (request_id, true));
     }
-    let PeerEvent::StreamEnded { reply_to: ended, in_order } = hear(&mut lane).await else { panic!() };
+    let PeerEvent::StreamEnded { reply_to: ended, in_order } = next_event(&mut lane).await else { panic!() };
     assert_eq!((ended, in_order), (reply_to, true));
 }
 
 #[tokio::test]
-async fn both_sides_of_a_handshake_say_who_they_are_and_responses_name_the_incarnation() {
+async fn a_handshake_identifies_both_sides_and_responses_carry_the_incarnation() {
     let (mut client, mut lane) = open(Limits::default()).await;
-    let said = Introduction {
+    let info = HandshakeInfo {
         name: "n2".to_owned(),
         client_urls: vec!["http://n2:2379".to_owned()],
         peer_urls: vec!["http://n2:2380".to_owned(), "http://n2:2381".to_owned()],
@@ -177,33 +177,36 @@ async fn both_sides_of_a_handshake_say_who_they_are_and_responses_name_the_incar
         run_id: 14,
         has_peer_tls: true,
     };
-    let heard = |term| DiskWatermark { incarnation: 12, term: Term::new(term), ..DiskWatermark::default() };
+    let watermark =
+        |term| DiskWatermark { incarnation: 12, term: Term::new(term), ..DiskWatermark::default() };
     let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
-    let hello = wire::handshake_to_wire(envelope, said.clone(), heard(3));
+    let hello = wire::handshake_to_wire(envelope, info.clone(), watermark(3));
     let mut again = client.clone();
     let response = tokio::spawn(async move { again.handshake(hello).await });
-    let PeerEvent::Meeting { from, introduction, heard: told, respond } = hear(&mut lane).await else {
+    let PeerEvent::Handshake { from, handshake_info, watermark: received, respond } =
+        next_event(&mut lane).await
+    else {
         panic!()
     };
-    assert_eq!((from, introduction, told), (PEER, said, heard(3)));
-    respond.send(Ok(heard(4))).unwrap();
+    assert_eq!((from, handshake_info, received), (PEER, info, watermark(3)));
+    respond.send(Ok(watermark(4))).unwrap();
     let response = response.await.unwrap().unwrap().into_inner();
-    assert_eq!(wire::heard_from_wire(response.heard), heard(4));
+    assert_eq!(wire::watermark_from_wire(response.watermark), watermark(4));
     let envelope: Envelope = wire::envelope!(response);
     assert_eq!(envelope, Envelope::between(IDENTITY, testing::INCARNATION, PEER));
-    assert_eq!(wire::introduction!(response), testing::introduction());
+    assert_eq!(wire::handshake_info!(response), testing::handshake_info());
 
     let one = tokio_stream::iter([append(1)]);
     let answers = tokio::spawn(async move { client.append_entries(one).await.unwrap().into_inner() });
-    let (_, to_peer) = hear_opened(&mut lane).await;
-    assert_eq!(hear_append(&mut lane).await, 1);
+    let (_, to_peer) = expect_opened(&mut lane).await;
+    assert_eq!(expect_append(&mut lane).await, 1);
     to_peer.try_send(matched(1)).unwrap();
-    let answer = timeout(PATIENCE, answers.await.unwrap().next()).await.unwrap().unwrap().unwrap();
+    let answer = timeout(TIMEOUT, answers.await.unwrap().next()).await.unwrap().unwrap().unwrap();
     assert_eq!(answer.incarnation, testing::INCARNATION);
 }
 
 #[tokio::test]
-async fn a_peer_that_is_gone_is_news_also_while_no_slot_is_free() {
+async fn a_peer_disconnect_is_reported_even_while_no_slot_is_free() {
     let (mut client, mut lane) = open(Limits { max_stream_requests: 1, ..Limits::default() }).await;
     let (requests, queue) = mpsc::channel(4);
     requests.send(append(1)).await.unwrap();
@@ -211,12 +214,12 @@ async fn a_peer_that_is_gone_is_news_also_while_no_slot_is_free() {
         let answers = client.append_entries(ReceiverStream::new(queue)).await.unwrap().into_inner();
         (client, answers)
     });
-    let (reply_to, _to_peer) = hear_opened(&mut lane).await;
-    assert_eq!(hear_append(&mut lane).await, 1);
+    let (reply_to, _to_peer) = expect_opened(&mut lane).await;
+    assert_eq!(expect_append(&mut lane).await, 1);
     // No response comes, so the only slot stays in use; then the peer goes away.
     drop(opening.await.unwrap());
     drop(requests);
-    let PeerEvent::StreamEnded { reply_to: ended, in_order } = hear(&mut lane).await else { panic!() };
+    let PeerEvent::StreamEnded { reply_to: ended, in_order } = next_event(&mut lane).await else { panic!() };
     assert_eq!((ended, in_order), (reply_to, false));
 }
 
@@ -229,9 +232,9 @@ async fn a_message_that_cannot_be_read_is_refused_and_counted() {
         let mut answers = client.append_entries(tokio_stream::iter([bad])).await.unwrap().into_inner();
         answers.next().await
     });
-    assert!(matches!(hear(&mut lane).await, PeerEvent::StreamOpened { .. }));
-    assert!(matches!(hear(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
-    let refused = timeout(PATIENCE, answers).await.unwrap().unwrap().unwrap().unwrap_err();
+    assert!(matches!(next_event(&mut lane).await, PeerEvent::StreamOpened { .. }));
+    assert!(matches!(next_event(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
+    let refused = timeout(TIMEOUT, answers).await.unwrap().unwrap().unwrap().unwrap_err();
     assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
     assert!(refused.message().contains("unknown kind 99"), "{refused}");
 }
@@ -248,15 +251,15 @@ fn forward(id: u64) -> v1::ForwardRequest {
     }
 }
 
-async fn hear_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingForward {
-    match timeout(PATIENCE, mailbox.recv()).await.expect("it is handed over").expect("the service is alive") {
+async fn expect_forward(mailbox: &mut mpsc::Receiver<ClientMessage>) -> PendingForward {
+    match timeout(TIMEOUT, mailbox.recv()).await.expect("it is handed over").expect("the service is alive") {
         ClientMessage::Forward(forward) => forward,
         other => panic!("{other:?}"),
     }
 }
 
 #[tokio::test]
-async fn pitfall_54_at_a_stop_the_last_answers_leave_and_then_it_is_said_that_there_are_no_more() {
+async fn pitfall_54_a_shutdown_sends_the_last_responses_and_then_the_shutdown_status() {
     let limits = Limits::default();
     let (handle, mut mailbox) = scripted_node::handle(limits);
     let (mut client, _lane, stop, server) = open_for(handle).await;
@@ -264,26 +267,26 @@ async fn pitfall_54_at_a_stop_the_last_answers_leave_and_then_it_is_said_that_th
     requests.send(forward(1)).await.unwrap();
     requests.send(forward(2)).await.unwrap();
     let opening = async { client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner() };
-    let mut answers = timeout(PATIENCE, opening).await.unwrap();
-    let (first, second) = (hear_forward(&mut mailbox).await, hear_forward(&mut mailbox).await);
+    let mut answers = timeout(TIMEOUT, opening).await.unwrap();
+    let (first, second) = (expect_forward(&mut mailbox).await, expect_forward(&mut mailbox).await);
     first.respond.send(Err(RequestError::Replaced), None);
-    let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap();
+    let answer = timeout(TIMEOUT, answers.next()).await.unwrap().unwrap().unwrap();
     assert_eq!(answer.id, 1);
 
     // The node has answered every request it took: the last response is on its way when the port begins to close.
     second.respond.send(Err(RequestError::Replaced), None);
     stop.send_replace(true);
-    let answer = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().expect("the last answer arrives");
+    let answer = timeout(TIMEOUT, answers.next()).await.unwrap().unwrap().expect("the last answer arrives");
     assert_eq!(answer.id, 2);
-    let end = timeout(PATIENCE, answers.next()).await.unwrap().unwrap().unwrap_err();
-    assert!(wire::is_took_no_more(&end), "{end:?}");
+    let end = timeout(TIMEOUT, answers.next()).await.unwrap().unwrap().unwrap_err();
+    assert!(wire::is_shutdown_status(&end), "{end:?}");
     // The port closes before its grace period is over.
-    timeout(PATIENCE / 2, server).await.expect("the port closes by itself").unwrap();
+    timeout(TIMEOUT / 2, server).await.expect("the port closes by itself").unwrap();
     drop(requests);
 }
 
 #[tokio::test]
-async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
+async fn the_stream_of_a_crashed_node_ends_without_the_shutdown_status() {
     let limits = Limits::default();
     let (handle, mut mailbox) = scripted_node::handle(limits);
     let (mut client, _lane, _stop, _server) = open_for(handle).await;
@@ -291,9 +294,9 @@ async fn a_stream_whose_node_is_gone_does_not_say_that_it_took_no_more() {
     requests.send(forward(1)).await.unwrap();
     let mut answers = client.forward(ReceiverStream::new(queue)).await.unwrap().into_inner();
     // The node took the request and never answers, as after a panic.
-    drop(hear_forward(&mut mailbox).await);
+    drop(expect_forward(&mut mailbox).await);
     drop(requests);
-    let end = timeout(PATIENCE, answers.next()).await.unwrap();
+    let end = timeout(TIMEOUT, answers.next()).await.unwrap();
     assert!(end.is_none(), "{end:?}");
 }
 
@@ -302,15 +305,15 @@ async fn a_peer_of_another_protocol_is_refused_with_advice_to_back_up_and_restor
     let (mut client, mut lane) = open(Limits::default()).await;
     let envelope = Envelope { cluster: IDENTITY.cluster, from: PEER, to: IDENTITY.node, incarnation: 12 };
     // Pre-release builds send no protocol version, and feature level 13.
-    let introduction = Introduction { feature_level: 13, ..Introduction::default() };
-    let hello = wire::handshake_to_wire(envelope, introduction, DiskWatermark::default());
+    let handshake_info = HandshakeInfo { feature_level: 13, ..HandshakeInfo::default() };
+    let hello = wire::handshake_to_wire(envelope, handshake_info, DiskWatermark::default());
     let join =
         v1::JoinRequest { name: "n2".to_owned(), incarnation: 12, feature_level: 13, ..Default::default() };
-    let handshake = timeout(PATIENCE, client.handshake(v1::HandshakeRequest { protocol: 0, ..hello })).await;
+    let handshake = timeout(TIMEOUT, client.handshake(v1::HandshakeRequest { protocol: 0, ..hello })).await;
     for status in [handshake.unwrap().unwrap_err(), client.join(join).await.unwrap_err()] {
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
         let message = status.message();
         assert!(message.contains("`lograft backup`") && message.contains("`lograft restore`"), "{message}");
-        assert!(matches!(hear(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
+        assert!(matches!(next_event(&mut lane).await, PeerEvent::Event(lograft_node::Event::Refused)));
     }
 }

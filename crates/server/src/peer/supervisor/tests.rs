@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use lograft_kv::Command;
-use lograft_node::Introduction;
+use lograft_node::HandshakeInfo;
 use lograft_node::limits::Limits;
 use lograft_node::{
     AppendRequest, ClientRequest, ClientResponse, DiskWatermark, NodeConfig, PeerRequest, RequestError,
@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::peer::testing::{self, AtPeer, IDENTITY, INCARNATION, PATIENCE, Says, next};
+use crate::peer::testing::{self, AtPeer, IDENTITY, INCARNATION, PeerClaims, TIMEOUT, next};
 use crate::peer::wire::PROTOCOL;
 use lograft_actor::{Actor, ActorEnd, NodeHandle, OpenedDisk, RequestOptions};
 
@@ -43,7 +43,7 @@ impl Drop for Bench {
 }
 
 async fn peer(id: NodeId) -> AtPeer {
-    testing::peer(Says { in_handshake: id, with_votes: id, protocol: PROTOCOL }).await
+    testing::peer(PeerClaims { in_handshake: id, with_votes: id, protocol: PROTOCOL }).await
 }
 
 impl Bench {
@@ -67,27 +67,27 @@ impl Bench {
             ..NodeConfig::new(IDENTITY, INCARNATION, "n1")
         };
         let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-        let database = StartState::empty(&[
+        let start_state = StartState::empty(&[
             member(IDENTITY.node, Vec::new()),
             member(N2, vec![n2.url.clone()]),
             member(N3, Vec::new()),
         ]);
-        let disk = OpenedDisk { files: files.clone(), database, recovered, log, reader: reader.clone() };
-        let (actor, handle, peers, outlets) = Actor::new(config, disk, log_reports, Arc::default());
-        let supervisor = supervisor(outlets, peers.clone(), files, reader);
+        let disk = OpenedDisk { files: files.clone(), start_state, recovered, log, reader: reader.clone() };
+        let (actor, handle, peers, peer_queues) = Actor::new(config, disk, log_reports, Arc::default());
+        let supervisor = supervisor(peer_queues, peers.clone(), files, reader);
         let supervisor = tokio::spawn(supervisor.run());
         let actor = tokio::spawn(actor.run(std::future::pending()));
         Self { handle, peers, n2, actor, supervisor, _data: data }
     }
 
     /// A node says where it is.
-    async fn introduce(&self, from: NodeId, at: &AtPeer) {
-        let introduction = Introduction {
+    async fn handshake(&self, from: NodeId, at: &AtPeer) {
+        let handshake_info = HandshakeInfo {
             name: format!("n{from}"),
             peer_urls: vec![at.url.clone()],
-            ..Introduction::default()
+            ..HandshakeInfo::default()
         };
-        self.peers.handshake(from, introduction, DiskWatermark::default()).await.unwrap();
+        self.peers.handshake(from, handshake_info, DiskWatermark::default()).await.unwrap();
     }
 
     /// A leader's heartbeat arrives.
@@ -119,8 +119,8 @@ impl Bench {
 
 /// The client learns that the outcome of its write is unknown.
 async fn is_lost(asked: JoinHandle<Result<ClientResponse, RequestError>>) {
-    let told = timeout(PATIENCE, asked).await.expect("in time").unwrap();
-    assert!(matches!(told, Err(RequestError::UnknownOutcome { .. })), "{told:?}");
+    let result = timeout(TIMEOUT, asked).await.expect("in time").unwrap();
+    assert!(matches!(result, Err(RequestError::UnknownOutcome { .. })), "{result:?}");
 }
 
 #[tokio::test]
@@ -130,19 +130,19 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     let (mut here, mut there) = (peer(N4).await, peer(N4).await);
 
     // The node is linked, and gets the client's request.
-    bench.introduce(N4, &here).await;
+    bench.handshake(N4, &here).await;
     bench.leads(N4, 1).await;
     let first = bench.ask();
     let (appends_here, mut to_here) = here.opened().await;
     assert_eq!(next(&mut to_here).await.to, N4.get());
 
     // The node has a new address. The request that had left gets no response, and the next one goes to the new address.
-    bench.introduce(N4, &there).await;
+    bench.handshake(N4, &there).await;
     let mut entries = here.entries.take().expect("it is open");
-    let no_more = timeout(PATIENCE, entries.requests.message()).await.expect("the link is replaced");
+    let no_more = timeout(TIMEOUT, entries.requests.message()).await.expect("the link is replaced");
     assert!(no_more.expect("in order").is_none());
     drop(entries);
-    let no_more = timeout(PATIENCE, to_here.requests.message()).await.expect("the old session ends");
+    let no_more = timeout(TIMEOUT, to_here.requests.message()).await.expect("the old session ends");
     assert!(no_more.expect("in order").is_none());
     drop((appends_here, to_here));
     is_lost(first).await;
@@ -153,7 +153,7 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
     // Another node leads.
     bench.leads(N2, 2).await;
     is_lost(second).await;
-    timeout(PATIENCE, to_there.answers.closed()).await.expect("the link has ended");
+    timeout(TIMEOUT, to_there.answers.closed()).await.expect("the link has ended");
     let _third = bench.ask();
     assert_eq!(next(&mut to_n2).await.to, N2.get(), "on the stream that was opened first");
     for (at, peer) in [&bench.n2, &here, &there].into_iter().enumerate() {
@@ -162,13 +162,13 @@ async fn pitfall_88_links_come_and_go_with_a_leader_outside_the_configuration_an
 }
 
 #[tokio::test]
-async fn a_node_that_says_again_where_it_is_keeps_its_link() {
+async fn a_node_that_advertises_the_same_url_again_keeps_its_link() {
     let bench = Bench::new().await;
     let mut n4 = peer(N4).await;
-    bench.introduce(N4, &n4).await;
+    bench.handshake(N4, &n4).await;
     bench.leads(N4, 1).await;
     let (_appends, mut forwards) = n4.opened().await;
-    bench.introduce(N4, &n4).await;
+    bench.handshake(N4, &n4).await;
     bench.leads(N4, 2).await;
     let _asked = bench.ask();
     assert_eq!(next(&mut forwards).await.to, N4.get());
@@ -176,32 +176,32 @@ async fn a_node_that_says_again_where_it_is_keeps_its_link() {
 }
 
 fn supervisor(
-    outlets: mpsc::UnboundedReceiver<PeerOutlets>,
+    peer_queues: mpsc::UnboundedReceiver<PeerQueueHandle>,
     actor: PeerHandle,
     files: SnapshotFiles,
     reader: LogReader<HostOs>,
 ) -> Supervisor {
     Supervisor {
-        outlets,
+        peer_queues,
         actor,
         dialer: Dialer::default(),
         files,
         reader,
-        introduction: testing::own_introduction(),
-        silence: PATIENCE,
+        handshake_info: testing::local_handshake_info(),
+        silence: TIMEOUT,
         metrics: Arc::default(),
         tasks: JoinSet::new(),
     }
 }
 
 /// A supervisor without links. Dropping the sender ends it.
-fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerOutlets>, tempfile::TempDir) {
+fn idle() -> (Supervisor, mpsc::UnboundedSender<PeerQueueHandle>, tempfile::TempDir) {
     let data = tempfile::tempdir().unwrap();
     let (log, _) = Log::open(HostOs, data.path(), IDENTITY, LogOptions::default(), EntryId::ORIGIN).unwrap();
-    let (begun, outlets) = mpsc::unbounded_channel();
+    let (begun, peer_queues) = mpsc::unbounded_channel();
     let (peers, _lane) = PeerHandle::new(IDENTITY, INCARNATION);
     let files = SnapshotFiles::new(data.path(), IDENTITY.cluster);
-    (supervisor(outlets, peers, files, log.reader()), begun, data)
+    (supervisor(peer_queues, peers, files, log.reader()), begun, data)
 }
 
 #[tokio::test]
@@ -210,11 +210,11 @@ async fn pitfall_54_a_link_that_panics_takes_the_supervisor_with_it() {
     let (mut supervisor, _begun, _data) = idle();
     supervisor.tasks.spawn(async {});
     supervisor.tasks.spawn(async { panic!("the link is broken") });
-    let _ = timeout(PATIENCE, supervisor.run()).await;
+    let _ = timeout(TIMEOUT, supervisor.run()).await;
 }
 
 #[tokio::test]
-async fn it_ends_with_the_actor_and_the_last_link() {
+async fn the_supervisor_exits_after_the_actor_and_the_last_link() {
     let (mut supervisor, begun, _data) = idle();
     let (end, ended) = tokio::sync::oneshot::channel::<()>();
     supervisor.tasks.spawn(async { drop(ended.await) });
@@ -223,5 +223,5 @@ async fn it_ends_with_the_actor_and_the_last_link() {
     tokio::task::yield_now().await;
     assert!(!supervisor.is_finished(), "a link is left");
     drop(end);
-    timeout(PATIENCE, &mut supervisor).await.expect("in time").expect("in order");
+    timeout(TIMEOUT, &mut supervisor).await.expect("in time").expect("in order");
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lograft_node::limits::Limits;
 use lograft_node::{Event, PeerMessage};
 use lograft_raft::AppendEntries;
-use lograft_storage::database::database_path;
+use lograft_storage::snapshot::snapshot_path;
 use lograft_storage::{Log, LogOptions};
 use lograft_types::{EntryId, Identity, LogIndex, Term};
 use tokio::sync::oneshot;
@@ -92,10 +92,10 @@ impl Raft for Peer {
         Err(Status::unimplemented("nobody hands over"))
     }
 
-    async fn pulse(
+    async fn liveness(
         &self,
-        _: Request<Streaming<v1::PulseRequest>>,
-    ) -> Result<Answer<v1::PulseResponse>, Status> {
+        _: Request<Streaming<v1::LivenessRequest>>,
+    ) -> Result<Answer<v1::LivenessResponse>, Status> {
         Err(Status::unimplemented("this peer takes no pulses"))
     }
 
@@ -135,13 +135,13 @@ struct Bench {
     info: SnapshotInfo,
     bytes: Vec<u8>,
     data: tempfile::TempDir,
-    courier: tokio::task::JoinHandle<()>,
+    snapshot_sender: tokio::task::JoinHandle<()>,
     stop: Option<oneshot::Sender<()>>,
 }
 
 impl Drop for Bench {
     fn drop(&mut self) {
-        self.courier.abort();
+        self.snapshot_sender.abort();
     }
 }
 
@@ -157,7 +157,7 @@ impl Bench {
         let (actor, lane) = PeerHandle::new(IDENTITY, testing::INCARNATION);
         let (wanted, transfers_wanted) = watch::channel(None);
         let peer = Member { id: PEER, name: "n2".to_owned(), peer_urls: vec![url] };
-        let courier = Courier {
+        let snapshot_sender = SnapshotSender {
             peer: peer.clone(),
             urls: watch::channel(peer.peer_urls.clone()).1,
             dialer: Dialer::default(),
@@ -165,9 +165,9 @@ impl Bench {
             files: SnapshotFiles::new(data.path(), CLUSTER),
             transfers: transfers_wanted,
         };
-        let courier = tokio::spawn(courier.run());
+        let snapshot_sender = tokio::spawn(snapshot_sender.run());
         let stop = Some(stop);
-        Self { wanted, lane, actor, peer, transfers, appends, info, bytes, data, courier, stop }
+        Self { wanted, lane, actor, peer, transfers, appends, info, bytes, data, snapshot_sender, stop }
     }
 
     fn want(&self, term: u64) {
@@ -190,7 +190,7 @@ impl Bench {
         incoming
     }
 
-    async fn told(&mut self) -> Event {
+    async fn next_event(&mut self) -> Event {
         match timeout(WAIT, self.lane.recv()).await.expect("the node is told").expect("it lives") {
             PeerEvent::Event(event) => event,
             other => panic!("{other:?}"),
@@ -199,43 +199,47 @@ impl Bench {
 
     /// The node is told that the transfer of this term has failed.
     async fn fails(&mut self, term: u64) {
-        let told = self.told().await;
-        let is_failed = matches!(&told, Event::TransferFailed { to: PEER, term: of } if of.get() == term);
-        assert!(is_failed, "{told:?}");
+        let event = self.next_event().await;
+        let is_failed =
+            matches!(&event, Event::TransferFailed { to: PEER, term: actual } if actual.get() == term);
+        assert!(is_failed, "{event:?}");
     }
 
     /// The node is told that its file is damaged.
-    async fn finds_damage(&mut self, wrong: &str) {
-        let told = self.told().await;
-        let Event::FileDamaged { id, reason } = told else { panic!("{told:?}") };
+    async fn expect_corruption(&mut self, wrong: &str) {
+        let event = self.next_event().await;
+        let Event::SnapshotCorrupt { id, reason } = event else { panic!("{event:?}") };
         assert_eq!(id, self.info.id);
         assert!(reason.contains(wrong) && reason.contains("0000000000000fa0.db"), "{reason}");
     }
 
-    fn says(&self, term: u64, next_offset: u64) -> v1::InstallSnapshotResponse {
+    fn response(&self, term: u64, next_offset: u64) -> v1::InstallSnapshotResponse {
         let envelope = Envelope { cluster: CLUSTER, from: PEER, to: IDENTITY.node, incarnation: 0 };
         wire::received_to_wire(envelope, Term::new(term), next_offset)
     }
 
     /// Takes the rest of the file, and ends the transfer.
     async fn arrives(&mut self, mut incoming: Incoming, term: u64, from: u64) {
-        incoming.answer(self.says(term, from)).await;
+        incoming.answer(self.response(term, from)).await;
         let mut offset = from;
         while offset < self.info.size_bytes {
             let chunk = incoming.next().await;
             assert_eq!((chunk.offset, chunk.crc32c), (offset, crc32c::crc32c(&chunk.data)));
-            let place = usize::try_from(offset).unwrap();
-            assert_eq!(chunk.data, self.bytes[place..place + chunk.data.len()]);
+            let start = usize::try_from(offset).unwrap();
+            assert_eq!(chunk.data, self.bytes[start..start + chunk.data.len()]);
             offset += chunk.data.len() as u64;
-            incoming.answer(self.says(term, offset)).await;
+            incoming.answer(self.response(term, offset)).await;
         }
         // While it checks the file.
-        incoming.answer(self.says(term, offset)).await;
-        let last =
-            v1::InstallSnapshotResponse { installed: true, commit_index: 4000, ..self.says(term, offset) };
+        incoming.answer(self.response(term, offset)).await;
+        let last = v1::InstallSnapshotResponse {
+            installed: true,
+            commit_index: 4000,
+            ..self.response(term, offset)
+        };
         incoming.answer(last).await;
         let Event::PeerResponse { envelope, response: Response::InstallSnapshot(response) } =
-            self.told().await
+            self.next_event().await
         else {
             panic!("the peer's response")
         };
@@ -261,7 +265,7 @@ impl Incoming {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_goes_on_where_the_peer_says_within_a_window() {
+async fn a_transfer_resumes_at_the_peers_offset_and_stays_within_its_window() {
     let mut bench = Bench::new().await;
     bench.want(3);
     let incoming = bench.begins(3).await;
@@ -270,7 +274,7 @@ async fn a_transfer_goes_on_where_the_peer_says_within_a_window() {
     bench.want(4);
     let mut incoming = bench.begins(4).await;
     let from = 1000;
-    incoming.answer(bench.says(4, from)).await;
+    incoming.answer(bench.response(4, from)).await;
     let mut offset = from;
     while offset < from + WINDOW_BYTES {
         let chunk = incoming.next().await;
@@ -280,7 +284,7 @@ async fn a_transfer_goes_on_where_the_peer_says_within_a_window() {
     // Real time must pass here.
     let more = timeout(Duration::from_millis(50), incoming.requests.message()).await;
     assert!(more.is_err(), "the window is full");
-    incoming.answer(bench.says(4, from + 1)).await;
+    incoming.answer(bench.response(4, from + 1)).await;
     assert_eq!(incoming.next().await.offset, offset);
 }
 
@@ -297,14 +301,14 @@ async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_
     incoming.answers.send(Err(Status::resource_exhausted("no space"))).await.unwrap();
     bench.fails(3).await;
 
-    let unfit = [
+    let invalid = [
         // An offset past the end of the file, an old term, and two numbers that the node would refuse.
-        bench.says(3, bench.info.size_bytes + 1),
-        bench.says(2, 0),
-        bench.says(u64::MAX, 0),
-        v1::InstallSnapshotResponse { installed: true, commit_index: u64::MAX, ..bench.says(3, 0) },
+        bench.response(3, bench.info.size_bytes + 1),
+        bench.response(2, 0),
+        bench.response(u64::MAX, 0),
+        v1::InstallSnapshotResponse { installed: true, commit_index: u64::MAX, ..bench.response(3, 0) },
     ];
-    for answer in unfit {
+    for answer in invalid {
         bench.want(3);
         let mut incoming = bench.begins(3).await;
         incoming.answer(answer).await;
@@ -312,15 +316,15 @@ async fn pitfall_46_each_transfer_that_breaks_is_reported_once_and_the_next_one_
         bench.fails(3).await;
     }
     for answer in [
-        v1::InstallSnapshotResponse { from: 9, ..bench.says(3, 0) },
-        v1::InstallSnapshotResponse { installed: true, cluster_id: 9, ..bench.says(3, 0) },
+        v1::InstallSnapshotResponse { from: 9, ..bench.response(3, 0) },
+        v1::InstallSnapshotResponse { installed: true, cluster_id: 9, ..bench.response(3, 0) },
     ] {
         bench.want(3);
         let mut incoming = bench.begins(3).await;
         incoming.answer(answer).await;
         incoming.ends().await;
-        let told = bench.told().await;
-        assert!(matches!(told, Event::Refused), "{told:?}");
+        let event = bench.next_event().await;
+        assert!(matches!(event, Event::Refused), "{event:?}");
         bench.fails(3).await;
     }
     bench.want(3);
@@ -336,14 +340,14 @@ async fn a_transfer_without_a_file_or_without_a_peer_fails() {
     bench.want(3);
     bench.fails(3).await;
     // The file is gone.
-    std::fs::remove_file(database_path(bench.data.path(), bench.info.last.index)).unwrap();
+    std::fs::remove_file(snapshot_path(bench.data.path(), bench.info.last.index)).unwrap();
     bench.want(4);
-    bench.finds_damage("cannot open").await;
+    bench.expect_corruption("cannot open").await;
     bench.fails(4).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn when_a_peer_finds_a_file_damaged_the_node_hears_it_only_if_its_own_file_is() {
+async fn corruption_found_by_a_peer_is_reported_only_if_the_local_snapshot_is_corrupt() {
     let mut bench = Bench::new().await;
     let refuse = Status::data_loss("the checksum of block 1 is wrong");
     bench.want(3);
@@ -351,7 +355,7 @@ async fn when_a_peer_finds_a_file_damaged_the_node_hears_it_only_if_its_own_file
     // The peer's disk is to blame.
     bench.fails(3).await;
 
-    let path = database_path(bench.data.path(), bench.info.last.index);
+    let path = snapshot_path(bench.data.path(), bench.info.last.index);
     let mut bytes = bench.bytes.clone();
     // The frame and the first block are read when the file is opened, the middle only when it is verified.
     let middle = bytes.len() / 2;
@@ -359,7 +363,7 @@ async fn when_a_peer_finds_a_file_damaged_the_node_hears_it_only_if_its_own_file
     std::fs::write(&path, &bytes).unwrap();
     bench.want(4);
     bench.begins(4).await.answers.send(Err(refuse)).await.unwrap();
-    bench.finds_damage("the checksum of block 2 is wrong").await;
+    bench.expect_corruption("the checksum of block 2 is wrong").await;
     bench.fails(4).await;
 
     for (at, wrong) in [(20, "is damaged"), (bytes.len() - 20, "is damaged")] {
@@ -367,17 +371,17 @@ async fn when_a_peer_finds_a_file_damaged_the_node_hears_it_only_if_its_own_file
         bytes[at] ^= 1;
         std::fs::write(&path, &bytes).unwrap();
         bench.want(5);
-        bench.finds_damage(wrong).await;
+        bench.expect_corruption(wrong).await;
         bench.fails(5).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pitfall_41_46_a_transfer_of_a_later_term_takes_the_place_of_the_one_that_runs() {
+async fn pitfall_41_46_a_transfer_of_a_later_term_replaces_the_running_one() {
     let mut bench = Bench::new().await;
     bench.want(3);
     let mut old = bench.begins(3).await;
-    old.answer(bench.says(3, 0)).await;
+    old.answer(bench.response(3, 0)).await;
     old.next().await;
     bench.want(5);
     let incoming = bench.begins(5).await;
@@ -387,14 +391,14 @@ async fn pitfall_41_46_a_transfer_of_a_later_term_takes_the_place_of_the_one_tha
 }
 
 #[tokio::test]
-async fn a_transfer_to_a_peer_that_needs_no_link_any_more_has_failed_and_the_courier_ends() {
+async fn closing_the_link_fails_the_transfer_and_stops_the_snapshot_sender() {
     for has_begun in [true, false] {
         let mut bench = Bench::new().await;
         bench.want(3);
         let incoming = if has_begun { Some(bench.begins(3).await) } else { None };
         drop(std::mem::replace(&mut bench.wanted, watch::channel(None).0));
         bench.fails(3).await;
-        timeout(WAIT, &mut bench.courier).await.expect("it ends").expect("in order");
+        timeout(WAIT, &mut bench.snapshot_sender).await.expect("it ends").expect("in order");
         assert!(bench.lane.is_empty(), "it is told once");
         if let Some(mut incoming) = incoming {
             incoming.ends().await;
@@ -415,7 +419,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
         actor: bench.actor.clone(),
         outbox: Arc::clone(&outbox),
         reader: log.reader(),
-        introduction: testing::own_introduction(),
+        handshake_info: testing::local_handshake_info(),
         silence: WAIT,
         round_trips: lograft_actor::metrics::Metrics::default().round_trips("n2"),
     };
@@ -423,7 +427,7 @@ async fn pitfall_80_heartbeats_do_not_wait_behind_a_transfer() {
     bench.want(3);
     let incoming = bench.begins(3).await;
     // From here on, the peer reads nothing of the transfer, and says that more may come.
-    incoming.answer(bench.says(3, 0)).await;
+    incoming.answer(bench.response(3, 0)).await;
     let heartbeat = |request_id| {
         PeerMessage::Heartbeat(AppendEntries {
             term: Term::new(3),

@@ -72,7 +72,7 @@ fn not_changed(message: String) -> v1::ForwardError {
 }
 
 fn applied_to_wire(id: EntryId, Outcome { revision, effect }: Outcome) -> v1::Applied {
-    let json = serde_json::to_vec(&effect.without_unasked()).expect("an effect is plain data");
+    let json = serde_json::to_vec(&effect.without_prev_value()).expect("an effect is plain data");
     v1::Applied { term: id.term.get(), index: id.index.get(), revision: revision.get(), outcome: json.into() }
 }
 
@@ -165,15 +165,15 @@ fn lost(reason: &str) -> ForwardFailure {
 
 /// The status that ends a stream of forwarded requests when its node stops in order. It follows the last response, so
 /// the node did not take any request that is still unanswered.
-pub(in crate::peer) fn took_no_more() -> Status {
+pub(in crate::peer) fn shutdown_status() -> Status {
     let message = "the node is shutting down: it did not take what it has not answered";
     let mut status = Status::unavailable(message);
     status.metadata_mut().insert(OUTCOME, MetadataValue::from_static(NOT_APPLIED));
     status
 }
 
-/// Whether a stream of forwarded requests ended with [`took_no_more`].
-pub(in crate::peer) fn is_took_no_more(status: &Status) -> bool {
+/// Whether a stream of forwarded requests ended with [`shutdown_status`].
+pub(in crate::peer) fn is_shutdown_status(status: &Status) -> bool {
     status.metadata().get(OUTCOME).is_some_and(|outcome| outcome == NOT_APPLIED)
 }
 
@@ -219,9 +219,9 @@ mod tests {
             version: u64::MAX,
             lease: LeaseId::new(1 << 60),
         };
-        let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.of(&key); MAX_TOUCHED_KEYS] };
+        let gone = OpEffect::RangeDeleted { deleted: 0, prev: vec![stored.with_key(&key); MAX_TOUCHED_KEYS] };
         let effect = Effect::Txn(TxnEffect { succeeded: true, effects: vec![gone] });
-        let (heard, bytes) = sent(effect.clone());
-        assert!(heard == effect && bytes < MAX_PEER_MESSAGE_BYTES, "{bytes} bytes");
+        let (received, bytes) = sent(effect.clone());
+        assert!(received == effect && bytes < MAX_PEER_MESSAGE_BYTES, "{bytes} bytes");
     }
 }

@@ -27,11 +27,11 @@ use lograft_proto::OUTCOME;
 use lograft_proto::v1;
 use lograft_proto::v1::kv_client::KvClient;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// No time limit runs out.
 const LONG: Timeouts =
-    Timeouts { first_bytes: PATIENCE, unread: PATIENCE, idle: PATIENCE, age: PATIENCE, farewell: PATIENCE };
+    Timeouts { first_bytes: TIMEOUT, unread: TIMEOUT, idle: TIMEOUT, age: TIMEOUT, close_grace: TIMEOUT };
 
 const SHORT: Duration = Duration::from_millis(100);
 
@@ -60,7 +60,7 @@ async fn call(mut channel: Channel, method: &str, bytes: Vec<u8>, whole: bool) -
         .body(Body::new(body))
         .unwrap();
     std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
-    timeout(PATIENCE, channel.call(request)).await.expect("a response").unwrap()
+    timeout(TIMEOUT, channel.call(request)).await.expect("a response").unwrap()
 }
 
 fn status(response: &http::Response<Body>) -> Status {
@@ -68,7 +68,7 @@ fn status(response: &http::Response<Body>) -> Status {
 }
 
 #[tokio::test]
-async fn a_connection_too_many_hears_why_and_a_place_that_is_free_is_taken() {
+async fn a_connection_over_the_limit_gets_the_reason_and_a_free_slot_is_reused() {
     let port = Port::open_with(Limits::default(), 1, LONG).await;
     let mut first = KvClient::new(port.channel().await);
     first.set(set("k", "v")).await.unwrap();
@@ -84,7 +84,7 @@ async fn a_connection_too_many_hears_why_and_a_place_that_is_free_is_taken() {
     let mut plain = TcpStream::connect(port.address).await.unwrap();
     plain.write_all(b"PUT /v1/kv/k HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nw").await.unwrap();
     let mut answer = String::new();
-    timeout(PATIENCE, plain.read_to_string(&mut answer)).await.expect("the connection ends").unwrap();
+    timeout(TIMEOUT, plain.read_to_string(&mut answer)).await.expect("the connection ends").unwrap();
     assert!(
         answer.starts_with("HTTP/1.1 503 ") && answer.contains("lograft-outcome: not-applied"),
         "{answer}"
@@ -97,35 +97,35 @@ async fn a_connection_too_many_hears_why_and_a_place_that_is_free_is_taken() {
         crowd.push(TcpStream::connect(port.address).await.unwrap());
     }
     for mut stream in crowd {
-        let ended = timeout(PATIENCE, stream.read(&mut [0])).await.expect("it is closed");
+        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
     first.set(set("k", "v")).await.expect("who has a place keeps it");
     drop(first);
     let begun = Instant::now();
     while KvClient::new(port.channel().await).set(set("k", "v")).await.is_err() {
-        assert!(begun.elapsed() < PATIENCE, "the place never becomes free");
+        assert!(begun.elapsed() < TIMEOUT, "the place never becomes free");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn pitfall_123_watches_leave_room_for_other_calls_on_their_connection() {
+async fn pitfall_123_watches_leave_capacity_for_other_calls_on_their_connection() {
     let port = Port::open_with(Limits::default(), 1, LONG).await;
     let mut kv = KvClient::new(port.channel().await);
     let mut watches = Vec::new();
     for _ in 0..1000 {
         let watch = kv.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
-        watches.push(timeout(PATIENCE, watch).await.expect("there is room").unwrap().into_inner());
+        watches.push(timeout(TIMEOUT, watch).await.expect("there is room").unwrap().into_inner());
     }
-    timeout(PATIENCE, kv.set(set("k", "v"))).await.expect("it does not wait for a watch").unwrap();
+    timeout(TIMEOUT, kv.set(set("k", "v"))).await.expect("it does not wait for a watch").unwrap();
     for mut watch in watches {
         while watch.message().await.unwrap().expect("it goes on").events.is_empty() {}
     }
 }
 
 #[tokio::test]
-async fn watches_of_a_large_value_need_room_only_while_they_tell_it() {
+async fn watches_of_a_large_value_reserve_memory_only_while_they_send_it() {
     // Not all of them have room at the same time.
     let port = Port::open(Limits { max_pending_bytes: 4 * MIB, ..Limits::default() }).await;
     let mut kv = KvClient::new(port.channel().await);
@@ -141,9 +141,10 @@ async fn watches_of_a_large_value_need_room_only_while_they_tell_it() {
     for number in 0..4 {
         kv.set(set("k", number.to_string() + &"v".repeat(MIB - KIB))).await.unwrap();
     }
-    while let Some(heard) = timeout(PATIENCE, watches.join_next()).await.expect("each hears the last change")
+    while let Some(received) =
+        timeout(TIMEOUT, watches.join_next()).await.expect("each hears the last change")
     {
-        heard.unwrap();
+        received.unwrap();
     }
 }
 
@@ -175,13 +176,13 @@ async fn a_node_works_on_a_part_of_a_connections_requests_and_the_others_wait() 
 }
 
 #[tokio::test]
-async fn a_connection_that_does_not_say_what_it_speaks_is_closed() {
+async fn a_connection_that_sends_no_preface_is_closed() {
     let port = Port::open_with(Limits::default(), 9, Timeouts { first_bytes: SHORT, ..LONG }).await;
     let mut half = b"PRI * HTTP/2.0\r\n\r\nSM\r\n".to_vec();
-    for words in [Vec::new(), b"PRI".to_vec(), std::mem::take(&mut half)] {
+    for first_bytes_sent in [Vec::new(), b"PRI".to_vec(), std::mem::take(&mut half)] {
         let mut stream = TcpStream::connect(port.address).await.unwrap();
-        stream.write_all(&words).await.unwrap();
-        let ended = timeout(PATIENCE, stream.read(&mut [0])).await.expect("it is closed");
+        stream.write_all(&first_bytes_sent).await.unwrap();
+        let ended = timeout(TIMEOUT, stream.read(&mut [0])).await.expect("it is closed");
         assert!(matches!(ended, Ok(0) | Err(_)), "{ended:?}");
     }
     // A client that has said which protocol it speaks may be silent: over HTTP/2 without a request, and over HTTP/1.1
@@ -193,12 +194,12 @@ async fn a_connection_that_does_not_say_what_it_speaks_is_closed() {
     kv.set(set("k", "v")).await.unwrap();
     slow.write_all(b"TP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut answer = String::new();
-    timeout(PATIENCE, slow.read_to_string(&mut answer)).await.unwrap().unwrap();
+    timeout(TIMEOUT, slow.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
 }
 
 #[tokio::test]
-async fn a_connection_without_requests_ends_in_order_and_one_with_a_request_goes_on() {
+async fn an_idle_connection_closes_gracefully_and_one_with_a_request_stays_open() {
     let port =
         Port::open_with(Limits::default(), 9, Timeouts { unread: SHORT / 4, idle: SHORT, ..LONG }).await;
     port.script.hold();
@@ -207,20 +208,20 @@ async fn a_connection_without_requests_ends_in_order_and_one_with_a_request_goes
     // An idle connection, written by hand: the preface and empty SETTINGS.
     let mut idle = TcpStream::connect(port.address).await.unwrap();
     idle.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
-    let mut said = Vec::new();
+    let mut response_bytes = Vec::new();
     let mut chunk = [0; 1024];
     // GOAWAY is frame type 7.
-    while !said.windows(4).any(|bytes| bytes == [0, 0, 8, 7]) {
-        let bytes = timeout(PATIENCE, idle.read(&mut chunk)).await.expect("it is told to go away").unwrap();
+    while !response_bytes.windows(4).any(|bytes| bytes == [0, 0, 8, 7]) {
+        let bytes = timeout(TIMEOUT, idle.read(&mut chunk)).await.expect("it is told to go away").unwrap();
         assert!(bytes > 0, "it was closed without a word");
-        said.extend_from_slice(&chunk[..bytes]);
+        response_bytes.extend_from_slice(&chunk[..bytes]);
     }
     port.script.release();
     waiting.await.unwrap().expect("a connection with an open request is not idle");
     // Half the head of a request is none.
     let mut half = TcpStream::connect(port.address).await.unwrap();
     half.write_all(b"GET /version HT").await.unwrap();
-    let _ = timeout(PATIENCE, half.read_to_end(&mut said)).await.expect("it is closed");
+    let _ = timeout(TIMEOUT, half.read_to_end(&mut response_bytes)).await.expect("it is closed");
 }
 
 #[tokio::test]
@@ -231,14 +232,14 @@ async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     let mut watch = client.watch(v1::WatchRequest { key: "k".to_owned(), ..Default::default() });
     watch.next().await.expect("it begins");
     let begun = Instant::now();
-    let mut heard = 0;
+    let mut received = 0;
     // The watch keeps the first connection open, on which no other request is taken any more.
     while begun.elapsed() < 10 * SHORT {
         let revision = client.set(set("k", "v")).await.expect("a new connection").header.unwrap().revision;
         client.get(v1::GetRequest { key: "k".to_owned(), ..Default::default() }).await.expect("another one");
-        while heard < revision {
-            let news = timeout(PATIENCE, watch.next()).await.expect("it goes on").expect("without an error");
-            heard = news.header.unwrap().revision;
+        while received < revision {
+            let update = timeout(TIMEOUT, watch.next()).await.expect("it goes on").expect("without an error");
+            received = update.header.unwrap().revision;
         }
     }
 
@@ -247,7 +248,7 @@ async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     let is_last = async |stream: &mut TcpStream| {
         stream.write_all(b"GET /version HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
         let mut answer = vec![0; 4096];
-        let bytes = timeout(PATIENCE, stream.read(&mut answer)).await.expect("a response").unwrap();
+        let bytes = timeout(TIMEOUT, stream.read(&mut answer)).await.expect("a response").unwrap();
         let answer = String::from_utf8_lossy(&answer[..bytes]).into_owned();
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         answer.contains("connection: close")
@@ -255,7 +256,7 @@ async fn an_old_connection_ends_in_order_and_no_client_sees_an_error() {
     while !is_last(&mut plain).await {
         tokio::time::sleep(SHORT / 4).await;
     }
-    assert_eq!(timeout(PATIENCE, plain.read(&mut [0])).await.expect("it ends").unwrap(), 0);
+    assert_eq!(timeout(TIMEOUT, plain.read(&mut [0])).await.expect("it ends").unwrap(), 0);
 }
 
 #[tokio::test]
@@ -318,7 +319,7 @@ async fn filled(limits: Limits, timeouts: Timeouts) -> Port {
 }
 
 #[tokio::test]
-async fn lists_wait_for_the_room_that_others_have_and_all_who_read_are_served() {
+async fn lists_wait_for_reserved_memory_and_all_reading_clients_are_served() {
     let limits = Limits { max_pending_bytes: 8 * MIB, request_timeout_ms: 60_000, ..Limits::default() };
     let port = filled(limits, LONG).await;
     let mut lists = JoinSet::new();
@@ -335,7 +336,7 @@ async fn lists_wait_for_the_room_that_others_have_and_all_who_read_are_served() 
 }
 
 #[tokio::test]
-async fn who_does_not_read_holds_up_itself_and_loses_its_connection() {
+async fn a_client_that_does_not_read_blocks_only_itself_and_loses_its_connection() {
     let limits = Limits { max_pending_bytes: 16 * MIB, request_timeout_ms: 300, ..Limits::default() };
     let port = filled(limits, Timeouts { unread: 4 * SHORT, ..LONG }).await;
     let deaf = port.channel().await;
@@ -365,7 +366,7 @@ async fn who_does_not_read_holds_up_itself_and_loses_its_connection() {
         }
         Ok::<_, usize>(bytes)
     };
-    let broken = timeout(PATIENCE, read).await.expect("it ends").expect_err("the connection is closed");
+    let broken = timeout(TIMEOUT, read).await.expect("it ends").expect_err("the connection is closed");
     assert!(broken < 3 * MIB, "{broken}");
 }
 

@@ -9,7 +9,7 @@ use lograft_node::limits::KIB;
 use lograft_proto::CLUSTER_ID;
 use tokio::task::JoinSet;
 
-use super::endings::{patient_limits, patient_timeouts, released};
+use super::endings::{long_timeout_limits, long_timeouts, released};
 use super::wire::{Http2Connection, PROTOCOLS, Protocol, RawRequest, framed, store, until};
 use super::*;
 use crate::port::connection::Timeouts;
@@ -17,8 +17,8 @@ use crate::port::connection::Timeouts;
 #[tokio::test]
 async fn an_unauthenticated_client_gets_a_small_allowance_and_takes_nothing_from_users() {
     // Users have less memory than the unauthenticated requests take.
-    let limits = Limits { max_pending_bytes: 2 * MIB, max_pending_requests: 64, ..patient_limits() };
-    let port = Port::open_with(limits, 99, patient_timeouts()).await;
+    let limits = Limits { max_pending_bytes: 2 * MIB, max_pending_requests: 64, ..long_timeout_limits() };
+    let port = Port::open_with(limits, 99, long_timeouts()).await;
     let secret = enable_auth(&port).await;
     let request = RawRequest::set(Protocol::Grpc, 1).header("padding", &"p".repeat(48 * KIB));
     let (mut connections, mut responses) = (Vec::new(), JoinSet::new());
@@ -71,7 +71,7 @@ fn for_another_cluster() -> RawRequest {
 
 #[tokio::test]
 async fn unread_refusals_of_requests_that_were_not_admitted_are_bounded() {
-    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;
     let (mut unread, mut complete) = (Vec::new(), 0);
     while complete < 10 {
@@ -95,7 +95,7 @@ async fn unread_refusals_of_requests_that_were_not_admitted_are_bounded() {
 async fn an_unread_refusal_of_a_request_that_was_not_admitted_has_a_time_limit() {
     let hour = Duration::from_secs(3600);
     let timeouts = Timeouts { unread: Duration::from_millis(100), idle: hour, ..Timeouts::default() };
-    let port = Port::open_with(patient_limits(), 9, timeouts).await;
+    let port = Port::open_with(long_timeout_limits(), 9, timeouts).await;
     let mut connection = Http2Connection::open(port.address).await;
     let _unread = connection.begin(&for_another_cluster()).await;
     connection.closed().await;
@@ -117,7 +117,7 @@ fn update_or_get() -> v1::TxnRequest {
 
 #[tokio::test]
 async fn transactions_with_else_get_run_as_concurrently_as_sets() {
-    let port = Port::open(patient_limits()).await;
+    let port = Port::open(long_timeout_limits()).await;
     store(&port, "k", vec![b'v'; KIB]).await;
     port.script.clear_seen();
     port.script.hold_writes();
@@ -137,7 +137,7 @@ async fn transactions_with_else_get_run_as_concurrently_as_sets() {
 
 #[tokio::test]
 async fn a_value_that_grew_after_the_estimate_is_counted_and_returned() {
-    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     port.script.hold_writes();
     let mut grow = RawRequest::set(Protocol::Grpc, MIB).send(&port).await;
     until("the node has the Set", || writes(&port) == 1).await;
@@ -171,7 +171,7 @@ fn compressed(method: &str, gzip: &[u8]) -> RawRequest {
 
 #[tokio::test]
 async fn a_gzip_request_is_served_and_counts_with_its_uncompressed_size() {
-    let port = Port::open(patient_limits()).await;
+    let port = Port::open(long_timeout_limits()).await;
     for value in ["v".to_owned(), "v".repeat(MIB)] {
         port.script.clear_seen();
         port.script.hold();
@@ -254,7 +254,7 @@ async fn a_call_has_exactly_one_whole_message() {
 
 #[tokio::test]
 async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
-    let port = Port::open(patient_limits()).await;
+    let port = Port::open(long_timeout_limits()).await;
     for protocol in PROTOCOLS {
         let mut exchange = RawRequest::set(protocol, MIB).begin(&port).await;
         exchange.send_part(64 * KIB).await;
@@ -269,7 +269,7 @@ async fn nothing_is_reserved_for_a_message_that_is_only_announced() {
 async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
     /// A user's memory for streams.
     const MAX_QUEUED_BYTES: usize = 192 * MIB;
-    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;
     let (response, mut body) = connection.begin(&RawRequest::grpc("Lease/KeepAlive", Vec::new())).await;
     let response = response.await.unwrap();
@@ -307,7 +307,7 @@ async fn a_stream_ends_that_sends_far_ahead_of_its_responses() {
 
 #[tokio::test]
 async fn idle_anonymous_streams_leave_memory_for_probes() {
-    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     let mut connection = Http2Connection::open(port.address).await;
     let health = framed(false, &[]);
     let watch = RawRequest::http(Protocol::Grpc, "POST", "/grpc.health.v1.Health/Watch", Vec::new())
@@ -333,7 +333,7 @@ async fn idle_anonymous_streams_leave_memory_for_probes() {
 
 #[tokio::test]
 async fn empty_headers_count() {
-    let port = Port::open(patient_limits()).await;
+    let port = Port::open(long_timeout_limits()).await;
     let mut request = RawRequest::set(Protocol::Grpc, 1);
     for _ in 0..1000 {
         request.head.headers.append("a", http::HeaderValue::from_static(""));
@@ -344,7 +344,7 @@ async fn empty_headers_count() {
 
 #[tokio::test]
 async fn a_page_of_tiny_pairs_counts_with_their_overhead() {
-    let port = Port::open_with(patient_limits(), 9, patient_timeouts()).await;
+    let port = Port::open_with(long_timeout_limits(), 9, long_timeouts()).await;
     for key in 0..1000 {
         let set = Command::Set { key: key.to_string().into(), value: Bytes::new(), if_mod_revision: None };
         port.handle.request(ClientRequest::Write(set), RequestOptions::default()).await.unwrap();

@@ -12,16 +12,16 @@ const VALUE_BYTES: usize = 256 * KIB;
 const LIST_BYTES: usize = 2 * MIB;
 
 /// No time limit ends a request, unless a test shortens one.
-pub(super) fn patient_limits() -> Limits {
+pub(super) fn long_timeout_limits() -> Limits {
     Limits { request_timeout_ms: 600_000, ..Limits::default() }
 }
 
-pub(super) fn patient_timeouts() -> Timeouts {
+pub(super) fn long_timeouts() -> Timeouts {
     Timeouts { unread: Duration::from_secs(600), ..Timeouts::default() }
 }
 
 async fn open() -> Port {
-    Port::open_with(patient_limits(), 9, patient_timeouts()).await
+    Port::open_with(long_timeout_limits(), 9, long_timeouts()).await
 }
 
 pub(super) async fn released(port: &Port) {
@@ -134,7 +134,7 @@ async fn success_read_late(protocol: Protocol) {
 
 async fn success_never_read(protocol: Protocol) {
     let timeouts = Timeouts { unread: Duration::from_millis(100), ..Timeouts::default() };
-    let port = Port::open_with(patient_limits(), 9, timeouts).await;
+    let port = Port::open_with(long_timeout_limits(), 9, timeouts).await;
     fill(&port).await;
     port.script.hold();
     let mut exchange = RawRequest::list(protocol).send(&port).await;

@@ -132,7 +132,7 @@ async fn two_addresses_cannot_keep_probes_out() {
 }
 
 #[tokio::test]
-async fn the_peer_port_says_that_it_is_not_for_clients() {
+async fn the_peer_port_responds_that_it_is_not_for_clients() {
     let port = Port::open_peers(Limits::default()).await;
     let mut kv = KvClient::new(port.channel().await);
     let refused = kv.set(set("k", "v")).await.unwrap_err();

@@ -24,7 +24,7 @@ const CLUSTER: ClusterId = ClusterId::new(7);
 fn ports(ca: &Ca) -> [Tls; 2] {
     let peers = Verifier::Peers { member: "node".to_owned(), cluster: CLUSTER.into() };
     let clients = Verifier::Clients { hosts: vec![HERE.to_owned()], ca_files: vec![ca.cert()] };
-    [peers, clients].map(|verifier| Tls::open(ca.of_port("node", Some(ca)), verifier).unwrap())
+    [peers, clients].map(|verifier| Tls::open(ca.port_files("node", Some(ca)), verifier).unwrap())
 }
 
 /// The parameters of a certificate that is good for both ports, after `change`.
@@ -50,7 +50,7 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
     use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
     type Renew = fn(&Ca);
     fn issue(ca: &Ca, change: impl FnOnce(&mut CertificateParams)) {
-        ca.authority.issue("node", changed(change)).unwrap();
+        ca.issuer.issue("node", changed(change)).unwrap();
     }
     fn file(ca: &Ca, name: &str) -> PathBuf {
         ca.dir.path().join(name)
@@ -64,7 +64,7 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
             fs::copy(file(&other, name), file(ca, name)).unwrap();
         }
     }
-    let both = |words| [Some(words); 2];
+    let both = |expected_text| [Some(expected_text); 2];
     let bound_elsewhere: Renew = |ca| {
         issue(ca, |new| new.subject_alt_names.push(SanType::URI("lograft://1/node".try_into().unwrap())))
     };
@@ -73,8 +73,8 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
         (|ca| issue(ca, |_| {}), [None, None]),
         (|ca| issue(ca, |new| new.extended_key_usages = vec![ServerAuth]), [Some("clientAuth"), None]),
         (|ca| issue(ca, |new| new.extended_key_usages = vec![ClientAuth]), both("serverAuth")),
-        (|ca| issue(ca, |new| new.not_after = (today() - DAY / 48).into()), both(EXPIRED)),
-        (|ca| issue(ca, |new| new.not_before = (today() + DAY).into()), both("not valid before")),
+        (|ca| issue(ca, |new| new.not_after = (system_time() - DAY / 48).into()), both(EXPIRED)),
+        (|ca| issue(ca, |new| new.not_before = (system_time() + DAY).into()), both("not valid before")),
         (|ca| issue(ca, |new| drop(new.subject_alt_names.remove(0))), [Some("not for node"), None]),
         (|ca| issue(ca, |new| drop(new.subject_alt_names.remove(1))), [None, Some("host 127.0.0.1")]),
         (bound_elsewhere, [Some("not for node"), None]),
@@ -100,7 +100,7 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
         for (port, expected) in ports.iter().zip(expected) {
             match (reload(port), expected) {
                 (None, None) => {}
-                (Some(warning), Some(words)) if warning.contains(words) => {}
+                (Some(warning), Some(expected_text)) if warning.contains(expected_text) => {}
                 (warning, _) => {
                     panic!("case {case}, {:?}: {warning:?}, expected {expected:?}", port.verifier)
                 }
@@ -113,7 +113,7 @@ fn a_renewal_is_adopted_only_if_the_other_side_would_accept_it() {
 fn rejected_files_are_tried_again_although_they_have_not_changed() {
     let (ca, next) = (Ca::with_node(HERE), Ca::with_node(HERE));
     let verifier = Verifier::Clients { hosts: Vec::new(), ca_files: vec![ca.cert()] };
-    let port = Tls::open(ca.of_port("node", None), verifier).unwrap();
+    let port = Tls::open(ca.port_files("node", None), verifier).unwrap();
     for name in ["node.crt", "node.key"] {
         fs::copy(next.dir.path().join(name), ca.dir.path().join(name)).unwrap();
     }
@@ -129,11 +129,11 @@ fn rejected_files_are_tried_again_although_they_have_not_changed() {
 fn a_defect_of_the_certificate_in_use_is_reported_and_blocks_no_renewal() {
     let ca = Ca::new();
     let server_only = || changed(|new| new.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth]);
-    for first in [server_only(), changed(|new| new.not_after = (today() - DAY / 48).into())] {
-        ca.authority.issue("node", first).unwrap();
+    for first in [server_only(), changed(|new| new.not_after = (system_time() - DAY / 48).into())] {
+        ca.issuer.issue("node", first).unwrap();
         let [peers, _] = ports(&ca);
         assert_eq!(peers.warnings().len(), 1, "{:?}", peers.warnings());
-        ca.authority.issue("node", server_only()).unwrap();
+        ca.issuer.issue("node", server_only()).unwrap();
         assert_eq!(reload(&peers), None);
         assert!(peers.warnings()[0].contains("clientAuth"), "{:?}", peers.warnings());
     }
@@ -144,19 +144,21 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
     let ca = Ca::with_node(HERE);
     let original = fs::read_to_string(ca.cert()).unwrap();
     let name = parse(&ca.cert(), &tls::certificates(&ca.cert()).unwrap()).unwrap().remove(0);
-    let key = KeyPair::from_pem(&fs::read_to_string(Authority::files(ca.dir.path()).key).unwrap()).unwrap();
+    let key = KeyPair::from_pem(&fs::read_to_string(CertificateAuthority::files(ca.dir.path()).key).unwrap())
+        .unwrap();
     let issued = |name: &str, not_after: SystemTime| {
         let mut params = params(name, YEAR);
-        (params.not_before, params.not_after) = ((today() - YEAR).into(), not_after.into());
+        (params.not_before, params.not_after) = ((system_time() - YEAR).into(), not_after.into());
         params.self_signed(&key).unwrap().pem()
     };
-    let (name, past, soon) = (name.common_name().unwrap(), today() - DAY, today() + 12 * DAY + DAY / 2);
+    let (name, past, soon) =
+        (name.common_name().unwrap(), system_time() - DAY, system_time() + 12 * DAY + DAY / 2);
     let rekeyed = params(name, 2 * YEAR).self_signed(&KeyPair::generate().unwrap()).unwrap().pem();
-    for (file, words, is_far) in [
+    for (file, expected_text, is_far) in [
         (rekeyed + &issued(name, soon), Some("CA certificate expires in 12 days"), false),
         (issued(name, past), Some("ca.crt: the CA certificate has expired"), false),
         (
-            issued(name, soon) + &issued("next", today() + YEAR),
+            issued(name, soon) + &issued("next", system_time() + YEAR),
             Some("CA certificate expires in 12 days"),
             false,
         ),
@@ -166,9 +168,12 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
         fs::write(ca.cert(), file).unwrap();
         for port in ports(&ca) {
             let warnings = port.warnings();
-            assert_eq!(warnings.len(), words.iter().len(), "{warnings:?}");
-            assert!(words.is_none_or(|words| warnings[0].contains(words)), "{warnings:?}");
-            assert_eq!(port.ca_expires().unwrap() > today() + WARNING, is_far);
+            assert_eq!(warnings.len(), expected_text.iter().len(), "{warnings:?}");
+            assert!(
+                expected_text.is_none_or(|expected_text| warnings[0].contains(expected_text)),
+                "{warnings:?}"
+            );
+            assert_eq!(port.ca_expires().unwrap() > system_time() + WARNING, is_far);
         }
     }
 }
@@ -177,12 +182,12 @@ fn a_ca_that_expires_is_reported_unless_it_was_reissued() {
 fn a_certificate_that_does_not_verify_may_be_replaced_by_one_of_an_unknown_ca() {
     for has_ca_file in [false, true] {
         let (ca, public) = (Ca::new(), Ca::with_node(HERE));
-        ca.authority
+        ca.issuer
             .issue("node", changed(|new| new.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)))
             .unwrap();
         let ca_files = Vec::from_iter(has_ca_file.then(|| ca.cert()));
-        let port =
-            Tls::open(ca.of_port("node", None), Verifier::Clients { hosts: Vec::new(), ca_files }).unwrap();
+        let port = Tls::open(ca.port_files("node", None), Verifier::Clients { hosts: Vec::new(), ca_files })
+            .unwrap();
         for name in ["node.crt", "node.key"] {
             fs::copy(public.dir.path().join(name), ca.dir.path().join(name)).unwrap();
         }
@@ -195,19 +200,22 @@ fn a_certificate_that_does_not_verify_may_be_replaced_by_one_of_an_unknown_ca() 
 fn a_certificate_of_another_cluster_is_reported_once_the_cluster_is_known() {
     let ca = Ca::new();
     let uri = SanType::URI("lograft://1/node".try_into().unwrap());
-    ca.authority.issue("node", changed(|new| new.subject_alt_names.push(uri))).unwrap();
+    ca.issuer.issue("node", changed(|new| new.subject_alt_names.push(uri))).unwrap();
     let verifier = Verifier::Peers { member: "node".to_owned(), cluster: std::sync::OnceLock::new() };
-    let port = Tls::open(ca.of_port("node", Some(&ca)), verifier).unwrap();
+    let port = Tls::open(ca.port_files("node", Some(&ca)), verifier).unwrap();
     assert_eq!(port.warnings(), [""; 0]);
     port.set_cluster(CLUSTER);
     assert!(port.warnings()[0].contains("will be refused"), "{:?}", port.warnings());
 }
 
 #[tokio::test]
-async fn a_handshake_with_a_ca_certificate_fails_in_plain_words() {
+async fn a_handshake_with_a_ca_certificate_fails_with_a_clear_error() {
     let ca = Ca::with_node(HERE);
-    let (port, _) = open(ca.of_port("node", Some(&ca))).await;
-    assert_says(get(format!("https://{}", port.address), ca.of_client(Some((&ca, "ca")))).await, "CA:TRUE");
-    let (port, _) = open(ca.of_port("ca", None)).await;
-    assert_says(get(format!("https://{}", port.address), ca.of_client(None)).await, "CA:TRUE");
+    let (port, _) = open(ca.port_files("node", Some(&ca))).await;
+    assert_error_contains(
+        get(format!("https://{}", port.address), ca.client_files(Some((&ca, "ca")))).await,
+        "CA:TRUE",
+    );
+    let (port, _) = open(ca.port_files("ca", None)).await;
+    assert_error_contains(get(format!("https://{}", port.address), ca.client_files(None)).await, "CA:TRUE");
 }

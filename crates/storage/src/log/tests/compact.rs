@@ -66,7 +66,7 @@ fn whole_segments_go_and_the_rest_is_kept() {
 
 #[test]
 #[expect(clippy::disallowed_types, reason = "what `RealOs` opens would keep the file whole")]
-fn a_segment_that_goes_gives_its_space_back_before_it_is_closed() {
+fn a_removed_segment_frees_its_space_before_it_is_closed() {
     let temporary = tempfile::tempdir().unwrap();
     let options = LogOptions { min_segment_bytes: 16 << 20, max_segment_bytes: 16 << 20, ..SMALL };
     let (mut log, _) = Log::open(RealOs, temporary.path(), IDENTITY, options, EntryId::ORIGIN).unwrap();
@@ -92,12 +92,12 @@ fn where_the_log_begins_is_never_guessed() {
     compact(&mut log, 250);
     let (_, recovered) = open_after(&os.crash(1), id(250, 3)).unwrap();
     let first = recovered.log_start.index.get();
-    for (database, fits) in [(id(first, 3), true), (id(first - 1, 3), false), (EntryId::ORIGIN, false)] {
-        match open_after(&os.crash(1), database) {
+    for (snapshot, fits) in [(id(first, 3), true), (id(first - 1, 3), false), (EntryId::ORIGIN, false)] {
+        match open_after(&os.crash(1), snapshot) {
             Ok((_, recovered)) => assert!(fits && recovered.replay.len() as u64 == 400 - first),
-            Err(LogError::Gap { log_start, database: found, .. }) => {
+            Err(LogError::Gap { log_start, snapshot: found, .. }) => {
                 assert!(!fits);
-                assert_eq!((log_start.get(), found), (first, database.index));
+                assert_eq!((log_start.get(), found), (first, snapshot.index));
             }
             Err(error) => panic!("{error}"),
         }
@@ -169,7 +169,7 @@ fn nothing_is_removed_that_a_power_cut_may_bring_back() {
 
 #[test]
 fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
-    for (database, expected) in [
+    for (snapshot, expected) in [
         // The log ends before the file.
         (id(900, 5), vec![]),
         // It has another entry at the file's last index.
@@ -181,16 +181,16 @@ fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
         drop(log);
         for seed in 0..4 {
             let disk = os.crash(seed);
-            let (mut log, recovered) = open_after(&disk, database).unwrap();
-            assert_eq!((recovered.replay, recovered.committed), (expected.clone(), database.index));
+            let (mut log, recovered) = open_after(&disk, snapshot).unwrap();
+            assert_eq!((recovered.replay, recovered.committed), (expected.clone(), snapshot.index));
             let kept = !expected.is_empty();
-            assert_eq!(recovered.log_start, if kept { EntryId::ORIGIN } else { database });
+            assert_eq!(recovered.log_start, if kept { EntryId::ORIGIN } else { snapshot });
             // The log adopts a term that only the file knows.
-            assert_eq!(recovered.hard_state.term, database.term.max(Term::new(3)));
+            assert_eq!(recovered.hard_state.term, snapshot.term.max(Term::new(3)));
             let next = log.last().index.get() + 1;
             log.append(&entry(next, 5, b"next")).unwrap();
             log.flush().unwrap();
-            let (_, again) = open_after(&disk.crash(seed), database).unwrap();
+            let (_, again) = open_after(&disk.crash(seed), snapshot).unwrap();
             assert_eq!(again.replay, [expected.clone(), vec![entry(next, 5, b"next")]].concat());
         }
     }
@@ -198,28 +198,28 @@ fn pitfall_40_an_install_that_was_cut_short_is_finished_at_the_next_start() {
 
 #[test]
 fn what_an_install_dropped_goes_only_once_that_is_durable() {
-    let database = id(250, 4);
+    let snapshot = id(250, 4);
     for seed in 0..8 {
         for is_cut_short in [false, true] {
             let (os, mut log) = long_log();
             if is_cut_short {
                 drop(log);
-                (log, _) = open_after(&os, database).unwrap();
+                (log, _) = open_after(&os, snapshot).unwrap();
             } else {
-                let reset = LogWrite { reset: Some(database), ..write(2, Some(hard_state(4, 0)), vec![]) };
+                let reset = LogWrite { reset: Some(snapshot), ..write(2, Some(hard_state(4, 0)), vec![]) };
                 log.append_write(&reset).unwrap();
                 log.flush().unwrap();
             }
             log.take_removal().expect("no entry is left").run().unwrap();
             // If the old entries came back, the rest of them would not reach back to the file.
-            let (_, again) = open_after(&os.crash(seed), database).unwrap();
-            assert_eq!((again.log_start, again.replay), (database, vec![]), "seed {seed}");
+            let (_, again) = open_after(&os.crash(seed), snapshot).unwrap();
+            assert_eq!((again.log_start, again.replay), (snapshot, vec![]), "seed {seed}");
         }
     }
 }
 
 #[test]
-fn a_log_that_says_otherwise_of_what_is_committed_is_damaged() {
+fn a_log_whose_committed_entry_contradicts_the_snapshot_is_corrupt() {
     let (os, mut log) = long_log();
     log.commit(LogIndex::new(390));
     log.write_sync_marker().unwrap();
@@ -230,7 +230,7 @@ fn a_log_that_says_otherwise_of_what_is_committed_is_damaged() {
 }
 
 #[test]
-fn a_directory_with_a_database_file_and_no_log_begins_after_it() {
+fn a_directory_with_a_snapshot_and_no_log_begins_after_it() {
     let os = MemOs::new();
     let (mut log, recovered) = open_after(&os, id(77, 5)).unwrap();
     assert_eq!((recovered.log_start, recovered.committed), (id(77, 5), LogIndex::new(77)));
@@ -241,16 +241,16 @@ fn a_directory_with_a_database_file_and_no_log_begins_after_it() {
 }
 
 #[test]
-fn what_is_committed_is_told_by_markers_and_new_segments_and_never_ahead_of_the_log() {
+fn markers_and_new_segments_record_the_commit_index_never_ahead_of_the_log() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
-    let told = |os: &MemOs| open(&os.kill()).1.committed.get();
+    let recorded_commit = |os: &MemOs| open(&os.kill()).1.committed.get();
     // A commit index past the last entry counts only up to that entry.
     log.append_write(&LogWrite { committed: LogIndex::new(9), ..write(1, None, entries(1..=5, 1)) }).unwrap();
     log.flush().unwrap();
-    assert_eq!(told(&os), 0, "an entry's record does not tell");
+    assert_eq!(recorded_commit(&os), 0, "an entry's record does not tell");
     log.write_sync_marker().unwrap();
-    assert_eq!(told(&os), 5);
+    assert_eq!(recorded_commit(&os), 5);
     // A new commit index alone justifies one more marker.
     log.append(&entries(6..=6, 1)[0]).unwrap();
     log.write_sync_marker().unwrap();
@@ -260,7 +260,7 @@ fn what_is_committed_is_told_by_markers_and_new_segments_and_never_ahead_of_the_
     log.commit(LogIndex::new(6));
     assert!(log.is_unproved());
     log.write_sync_marker().unwrap();
-    assert_eq!((told(&os), log.is_unproved()), (6, false));
+    assert_eq!((recorded_commit(&os), log.is_unproved()), (6, false));
     // A start writes no marker when there is nothing new to record.
     let (log, recovered) = open(&os);
     assert_eq!((recovered.committed.get(), os.counts().writes), (6, writes + 1));
@@ -272,7 +272,7 @@ fn what_is_committed_is_told_by_markers_and_new_segments_and_never_ahead_of_the_
         .unwrap();
     log.append_write(&write(2, None, entries(301..=600, 1))).unwrap();
     log.flush().unwrap();
-    assert_eq!(told(&os), 300);
+    assert_eq!(recorded_commit(&os), 300);
 }
 
 #[test]

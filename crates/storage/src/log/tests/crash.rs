@@ -56,7 +56,7 @@ fn pitfall_61_62_74_a_crash_at_every_operation_of_the_first_start_and_of_a_roll(
         for seed in 0..8 {
             let disk = os.crash(seed);
             let (log, recovered) = try_open(&disk).unwrap_or_else(|error| panic!("step {steps}: {error}"));
-            let found = Model::of(&log, &recovered).entries.len();
+            let found = Model::from_log(&log, &recovered).entries.len();
             assert!(found == durable as usize || found == durable as usize + 1, "step {steps}, seed {seed}");
         }
         if finished {
@@ -80,7 +80,7 @@ fn pitfall_69_a_segment_is_durable_before_anything_is_written_into_it() {
 }
 
 #[test]
-fn pitfall_58_59_a_flush_that_fails_closes_the_log_and_is_not_believed() {
+fn pitfall_58_59_a_flush_that_fails_closes_the_log_and_is_not_trusted() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=2, 1))).unwrap();
@@ -100,7 +100,7 @@ fn pitfall_58_59_a_flush_that_fails_closes_the_log_and_is_not_believed() {
 }
 
 #[test]
-fn pitfall_71_72_recovery_believes_the_disk_and_not_the_cache() {
+fn pitfall_71_72_recovery_trusts_the_disk_and_not_the_cache() {
     let os = MemOs::new();
     let (mut log, _) = open(&os);
     log.append_write(&write(1, None, entries(1..=2, 1))).unwrap();

@@ -56,7 +56,7 @@ impl Record {
         // Pretends that this is not the first configuration, so that the voters may change.
         let origin = checks.configurations.known.get_mut(&EntryId::ORIGIN).expect("it is there");
         origin.index = LogIndex::new(1);
-        ids(&[1, 2]).into_iter().for_each(|node| checks.born(node, 0));
+        ids(&[1, 2]).into_iter().for_each(|node| checks.record_start(node, 0));
         Self { checks, logs: BTreeMap::from([(1, Image::default()), (2, Image::default())]) }
     }
 
@@ -102,31 +102,31 @@ fn joint_and_final_configurations_take_turns() {
 }
 
 #[test]
-fn nobody_comes_goes_or_is_pinned_unasked() {
+fn no_member_is_added_removed_or_pinned_without_a_request() {
     let mut known = Configurations::new(&members(&[1, 2, 3]));
     let three = membership(4, &[1, 2, 3], &[], &[]);
     let mut next = membership(9, &[1, 2], &[1, 2, 3], &[4]);
     next.members[3].incarnation = 7;
     known.asked(&[MemberChange::Remove { member: "3".to_owned() }]);
-    assert!(known.unasked(&three, &next).is_some_and(|what| what.contains("n4 comes")));
+    assert!(known.unrequested_change(&three, &next).is_some_and(|what| what.contains("n4 comes")));
     known.asked(&[MemberChange::Add {
         name: "n4".to_owned(),
         peer_urls: Vec::new(),
         no_auto_promote: false,
     }]);
-    assert!(known.unasked(&three, &next).is_some_and(|what| what.contains("n4 is pinned")));
+    assert!(known.unrequested_change(&three, &next).is_some_and(|what| what.contains("n4 is pinned")));
     known.asked(&[MemberChange::Pin { name: "n4".to_owned(), incarnation: 7, feature_level: 3 }]);
-    assert_eq!(known.unasked(&three, &next), None);
-    known.born(NodeId::new(4), 7);
-    assert_eq!(known.untrue_pin(&three, &next), None);
-    known.born(NodeId::new(4), 8);
-    assert_eq!(known.untrue_pin(&three, &next).map(|member| member.id), Some(NodeId::new(4)));
+    assert_eq!(known.unrequested_change(&three, &next), None);
+    known.record_start(NodeId::new(4), 7);
+    assert_eq!(known.invalid_pin(&three, &next), None);
+    known.record_start(NodeId::new(4), 8);
+    assert_eq!(known.invalid_pin(&three, &next).map(|member| member.id), Some(NodeId::new(4)));
     let without_two = membership(9, &[1, 3], &[1, 2, 3], &[]);
-    assert!(known.unasked(&three, &without_two).is_some_and(|what| what.contains("n2 goes")));
+    assert!(known.unrequested_change(&three, &without_two).is_some_and(|what| what.contains("n2 goes")));
 }
 
 #[test]
-fn a_change_was_made_if_its_members_say_so() {
+fn a_change_is_confirmed_by_the_resulting_members() {
     let now = membership(9, &[1, 2], &[], &[3]);
     let remove = |member: &str| MemberChange::Remove { member: member.to_owned() };
     let promote = |member: &str| MemberChange::Promote { member: member.to_owned() };
@@ -160,7 +160,7 @@ fn a_configuration_is_in_force_in_the_logs_that_hold_its_entry() {
 }
 
 #[test]
-fn what_cannot_follow_is_not_written() {
+fn an_invalid_successor_configuration_is_not_written() {
     let mut record = Record::new();
     let joint = membership(1, &[1, 2, 4], &[1, 2, 3], &[]);
     let elsewhere = Entry { id: id(1, 1), ..holds(1, &membership(2, &[1, 2, 4], &[1, 2, 3], &[])) };
@@ -198,7 +198,7 @@ fn a_commit_rests_on_a_majority_of_each_set_of_voters() {
 }
 
 #[test]
-fn whoever_campaigns_has_a_vote_until_it_is_certainly_gone() {
+fn a_candidate_must_be_a_voter_until_its_removal_is_certain() {
     let mut record = Record::new();
     let joint = membership(1, &[1, 2, 4], &[1, 2, 3], &[5]);
     record.write(1, &[holds(1, &joint), holds(1, &membership(2, &[1, 2, 4], &[], &[5]))]).unwrap();

@@ -12,7 +12,7 @@ fn a_voter_is_not_removed_beside_one_whose_disk_hangs_unnoticed() {
         bench.ticks(10);
         [N2, N3].into_iter().for_each(|id| bench.acknowledge_heartbeat(id));
     }
-    assert!(why_not(&bench, removed).contains("in time: n3:"), "{}", why_not(&bench, removed));
+    assert!(refusal_reason(&bench, removed).contains("in time: n3:"), "{}", refusal_reason(&bench, removed));
     assert_eq!(appended(&bench), before);
 
     // What an earlier probe has shown says nothing about now.
@@ -37,7 +37,7 @@ fn a_learner_whose_disk_hangs_unnoticed_gets_no_vote_that_a_majority_would_need(
     let pin = MemberChange::Pin { name: "n2".to_owned(), incarnation: 7, feature_level: level::CURRENT };
     for step in [add("n2", "http://n2:1"), pin] {
         bench.ask(change(vec![step]));
-        (0..2).for_each(|_| everybody_has_it(&mut bench));
+        (0..2).for_each(|_| replicate_to_all(&mut bench));
     }
     let n2 = bench.node.memberships.latest().learners[0];
     bench.conflict(n2, EntryId::ORIGIN);
@@ -71,7 +71,7 @@ fn promote_beside_one_that_flushes_after(ticks: u32) {
     };
     for step in [add("n4", "http://n4:1"), add("n5", "http://n5:1"), pin("n4"), pin("n5")] {
         bench.ask(change(vec![step]));
-        (0..2).for_each(|_| everybody_has_it(&mut bench));
+        (0..2).for_each(|_| replicate_to_all(&mut bench));
     }
     let [hung, well] = bench.node.memberships.latest().learners[..] else { panic!("two learners") };
     for id in [hung, well] {
@@ -99,29 +99,37 @@ fn promote_beside_one_that_flushes_after(ticks: u32) {
 fn a_voter_is_not_replaced_beside_one_whose_disk_is_full() {
     let mut bench = leading();
     bench.full_peers = vec![N3];
-    (0..20).for_each(|_| everybody_has_it(&mut bench));
+    (0..20).for_each(|_| replicate_to_all(&mut bench));
     let replaced = bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));
-    assert!(why_not(&bench, replaced).contains("unable to write: n3:"), "{}", why_not(&bench, replaced));
+    assert!(
+        refusal_reason(&bench, replaced).contains("unable to write: n3:"),
+        "{}",
+        refusal_reason(&bench, replaced)
+    );
 
     // Without room on a majority, a change is the way out.
     bench.full_peers = vec![N2, N3];
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     bench.ask(change(vec![remove("n2"), add("n2", "http://n2:2")]));
     flush_probe(&mut bench, &[N2, N3]);
     assert!(appended(&bench).last().is_some_and(Membership::is_joint));
 }
 
 #[test]
-fn a_change_that_cannot_end_names_whom_it_waits_for() {
+fn a_stalled_change_names_the_members_that_it_waits_for() {
     let mut bench = leading();
     bench.ask(change(vec![remove("n2")]));
     flush_probe(&mut bench, &[N2, N3]);
     let second = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    assert!(why_not(&bench, second).ends_with("try again in a moment"), "{}", why_not(&bench, second));
+    assert!(
+        refusal_reason(&bench, second).ends_with("try again in a moment"),
+        "{}",
+        refusal_reason(&bench, second)
+    );
     bench.persist();
-    bench.unfit_peers = vec![N3];
+    bench.ineligible_peers = vec![N3];
     bench.ticks(6);
     bench.acknowledge_heartbeat(N3);
     let third = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    assert!(why_not(&bench, third).contains("it waits for n3:"), "{}", why_not(&bench, third));
+    assert!(refusal_reason(&bench, third).contains("it waits for n3:"), "{}", refusal_reason(&bench, third));
 }

@@ -8,28 +8,28 @@ const NEXT: u32 = level::CURRENT + 1;
 
 #[test]
 fn the_first_configuration_waits_until_every_member_has_announced_its_level() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.turn([handshake(N2, level::CURRENT)]);
     bench.elect();
     let early = bench.ask(change(vec![add("n4", "http://n4:1")]));
-    assert!(why_not(&bench, early).ends_with("start n3"), "{}", why_not(&bench, early));
+    assert!(refusal_reason(&bench, early).ends_with("start n3"), "{}", refusal_reason(&bench, early));
     assert_eq!(appended(&bench), []);
     bench.turn([handshake(N3, level::CURRENT)]);
     let [first] = &appended(&bench)[..] else { panic!("one configuration") };
     assert_eq!((first.index, first.feature_level), (LogIndex::new(2), level::CURRENT));
     assert_eq!((&first.voters[..], first.is_joint()), (&[N1, N2, N3][..], false));
     assert_eq!(first.members[0].incarnation, bench.node.config.incarnation);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     bench.ticks(500);
     assert_eq!(appended(&bench).len(), 1, "it is appended once");
 }
 
 #[test]
-fn the_status_shows_who_is_known_by_which_directory() {
+fn the_status_shows_which_members_are_pinned() {
     let mut bench = leading();
     assert_eq!(bench.node.status().configuration_index, LogIndex::new(2));
     bench.ask(change(vec![add("n4", "http://n4:1")]));
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     let status = bench.node.status();
     assert_eq!((status.all_pinned, status.configuration_index), (false, LogIndex::new(4)));
     let shown = |name: &str| status.members.iter().find(|member| member.name == name).expect("a member");
@@ -50,10 +50,10 @@ fn the_status_shows_who_is_known_by_which_directory() {
 
 #[test]
 fn a_command_of_the_base_level_is_accepted_before_the_first_configuration() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     let accepted = bench.ask(ClientRequest::Write(Command::Access(lograft_kv::AccessChange::Disable)));
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     assert_eq!(appended(&bench), []);
     assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
 }
@@ -72,14 +72,14 @@ fn the_cluster_level_rises_once_every_member_is_upgraded_and_then_lower_levels_a
     bench.node.config.feature_level = NEXT;
     assert_eq!(refusal(&mut bench), "n2, n3");
     bench.turn([handshake(N2, NEXT)]);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     assert_eq!(appended(&bench).len(), before, "n3 is not upgraded yet");
     assert_eq!(refusal(&mut bench), "n3");
 
     bench.turn([handshake(N3, NEXT)]);
     assert_eq!(refusal(&mut bench), "every member", "the new level is not committed yet");
-    everybody_has_it(&mut bench);
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
+    replicate_to_all(&mut bench);
     let [joint, last] = &appended(&bench)[before..] else { panic!("{:?}", appended(&bench)) };
     assert!(joint.is_joint() && !last.is_joint());
     for membership in [joint, last] {
@@ -87,14 +87,14 @@ fn the_cluster_level_rises_once_every_member_is_upgraded_and_then_lower_levels_a
         assert!(membership.members.iter().all(|member| member.feature_level == NEXT));
     }
     let accepted = bench.ask(set(NEXT_LEVEL_KEY, "v"));
-    everybody_has_it(&mut bench);
+    replicate_to_all(&mut bench);
     assert!(matches!(bench.response_to(accepted), Some(Ok(_))));
 
-    let announces = |feature_level| {
+    let with_level = |feature_level| {
         let incarnation = last.member(N3).expect("a member").incarnation;
-        Introduction { feature_level, incarnation, ..Introduction::default() }
+        HandshakeInfo { feature_level, incarnation, ..HandshakeInfo::default() }
     };
-    assert!(bench.node.meet(N3, &announces(NEXT), &DiskWatermark::default()).is_ok());
-    let refused = bench.node.meet(N3, &announces(level::CURRENT), &DiskWatermark::default());
+    assert!(bench.node.check_handshake(N3, &with_level(NEXT), &DiskWatermark::default()).is_ok());
+    let refused = bench.node.check_handshake(N3, &with_level(level::CURRENT), &DiskWatermark::default());
     assert!(matches!(refused, Err(Refusal::TooOld { .. })), "{refused:?}");
 }

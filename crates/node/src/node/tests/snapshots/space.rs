@@ -31,9 +31,9 @@ fn short_space_refuses_writes_and_heals_by_itself() {
 }
 
 #[test]
-fn a_file_that_is_being_written_is_not_needed_twice() {
+fn the_space_of_a_snapshot_being_written_is_not_counted_twice() {
     let mut bench = alone();
-    bench.room(8 << 20, false);
+    bench.report_credit(8 << 20, false);
     write(&mut bench, &"x".repeat(1 << 20));
     let free_bytes = (2 << 20) + (512 << 10);
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes }]);
@@ -62,7 +62,7 @@ fn deletes_are_taken_while_the_disk_is_nearly_full() {
 
 #[test]
 fn a_leader_does_not_fill_up_the_disks_of_its_followers() {
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.elect();
     bench.full_peers = vec![N2, N3];
     second(&mut bench);
@@ -78,9 +78,9 @@ fn a_leader_does_not_fill_up_the_disks_of_its_followers() {
 }
 
 #[test]
-fn a_disk_that_is_nearly_full_keeps_one_file_and_the_log_after_it() {
+fn a_disk_that_is_nearly_full_keeps_one_snapshot_and_the_log_after_it() {
     let mut bench = with_files(&[N1], &[6, 4], (4, 8), 8);
     bench.turn([Event::Space { unfinished_bytes: 0, free_bytes: 1 }]);
-    assert_eq!(bench.kept_files.take(), Some(vec![LogIndex::new(6)]));
+    assert_eq!(bench.retained_snapshots.take(), Some(vec![LogIndex::new(6)]));
     assert_eq!(bench.compact.take(), Some(LogIndex::new(6)));
 }

@@ -1,7 +1,7 @@
 //! Files on their way to peers, and files and entries that turn out to be damaged.
 
 use lograft_raft::{InstallSnapshotResponse, Response};
-use lograft_storage::database::SnapshotId;
+use lograft_storage::snapshot::SnapshotId;
 use lograft_types::{EntryId, MAX_COUNTER};
 
 use super::*;
@@ -40,7 +40,7 @@ fn pitfall_46_a_transfer_ends_even_if_its_answer_is_refused() {
 }
 
 #[test]
-fn pitfall_43_what_a_transfer_needs_stays_until_its_peer_has_it() {
+fn pitfall_43_entries_after_a_transferred_snapshot_stay_until_its_peer_has_them() {
     let mut bench = sending();
     let transfer = bench.transfers[0];
     assert_eq!((transfer.to, transfer.term, transfer.id), (N3, Term::new(2), info(id(6)).id));
@@ -83,8 +83,8 @@ fn a_late_response_to_an_earlier_transfer_does_not_end_this_one() {
     assert_eq!(bench.node.unfinished(), Some("transfers"));
 }
 
-fn damaged(bench: &mut Bench, id: SnapshotId) {
-    bench.turn([Event::FileDamaged { id, reason: "/data/6.db is damaged".to_owned() }]);
+fn report_corrupt(bench: &mut Bench, id: SnapshotId) {
+    bench.turn([Event::SnapshotCorrupt { id, reason: "/data/6.db is damaged".to_owned() }]);
 }
 
 /// What was sent to n3 has failed, and n3 still needs a file.
@@ -97,16 +97,16 @@ fn ask_again(bench: &mut Bench) -> SnapshotId {
 }
 
 #[test]
-fn a_damaged_file_is_sent_to_nobody_and_another_one_is_written_at_once() {
+fn a_corrupt_snapshot_is_never_sent_and_another_one_is_written_at_once() {
     let mut bench = sending();
     bench.snapshot = None;
     let sent = bench.transfers[0].id;
-    damaged(&mut bench, sent);
+    report_corrupt(&mut bench, sent);
     let applied = bench.node.applied();
     assert_eq!(ordered(&bench), Some(applied.get()), "the state is in memory");
     // Meanwhile the older file does as well, because the log reaches back to it.
     assert_eq!(ask_again(&mut bench), info(id(4)).id);
-    damaged(&mut bench, info(id(4)).id);
+    report_corrupt(&mut bench, info(id(4)).id);
     bench.turn([Event::TransferFailed { to: N3, term: Term::new(2) }]);
     let before = bench.transfers.len();
     bench.conflict(N3, EntryId::ORIGIN);
@@ -115,18 +115,18 @@ fn a_damaged_file_is_sent_to_nobody_and_another_one_is_written_at_once() {
     assert_eq!(bench.transfers.len(), before, "there is no file to send");
     let written = bench.written().header.last;
     assert_eq!(ask_again(&mut bench), info(written).id);
-    assert_eq!(bench.kept_files, Some(vec![written.index]));
+    assert_eq!(bench.retained_snapshots, Some(vec![written.index]));
     // It is reported by everyone who had begun to read it.
-    damaged(&mut bench, info(id(6)).id);
+    report_corrupt(&mut bench, info(id(6)).id);
     assert_eq!((ordered(&bench), bench.node.snapshots.kept()), (None, vec![written.index]));
 }
 
 #[test]
-fn a_damaged_file_is_replaced_by_one_of_the_same_entry_if_nothing_was_written_since() {
+fn a_corrupt_snapshot_is_replaced_by_one_of_the_same_entry_if_nothing_was_written_since() {
     let mut bench = alone_within(every(1_000_000));
     bench.ask(ClientRequest::Snapshot);
     let last = bench.written().header.last;
-    damaged(&mut bench, info(last).id);
+    report_corrupt(&mut bench, info(last).id);
     assert_eq!(ordered(&bench), Some(last.index.get()));
     // Whoever wants a file waits for the new one.
     let token = bench.ask(ClientRequest::Snapshot);
@@ -140,22 +140,22 @@ fn a_damaged_file_is_replaced_by_one_of_the_same_entry_if_nothing_was_written_si
 }
 
 #[test]
-fn a_damaged_older_file_needs_no_other_one() {
+fn a_corrupt_older_snapshot_needs_no_replacement() {
     let mut bench = with_files(&[N1, N2, N3], &[6, 4], (4, 8), 8);
     bench.turn([]);
-    damaged(&mut bench, info(id(4)).id);
+    report_corrupt(&mut bench, info(id(4)).id);
     assert_eq!((ordered(&bench), bench.node.snapshots.kept()), (None, vec![LogIndex::new(6)]));
     bench.ticks(200);
     assert_eq!(first_index(&bench), 5, "the log is not compacted to the only file");
 }
 
-fn entry_damaged(bench: &mut Bench, index: u64) {
+fn entry_corrupt(bench: &mut Bench, index: u64) {
     let reason = format!("entry {index} is damaged");
-    bench.turn([Event::EntryDamaged { index: LogIndex::new(index), reason }]);
+    bench.turn([Event::EntryCorrupt { index: LogIndex::new(index), reason }]);
 }
 
 #[test]
-fn peers_that_need_a_damaged_entry_get_a_file_that_covers_it() {
+fn peers_that_need_a_corrupt_entry_get_a_snapshot_that_covers_it() {
     // Entry 5 is in the newest file, entry 7 in none.
     for (index, covered) in [(5, Some(LogIndex::new(6))), (7, None)] {
         let mut bench = with_files(&[N1, N2, N3], &[6, 4], (4, 8), 8);
@@ -165,36 +165,36 @@ fn peers_that_need_a_damaged_entry_get_a_file_that_covers_it() {
         bench.conflict(N3, id(4));
         assert_eq!(bench.node.raft().progress(N3).map(|(_, state)| state), Some("probe"));
         bench.snapshot = None;
-        entry_damaged(&mut bench, index);
+        entry_corrupt(&mut bench, index);
         let file = covered.unwrap_or_else(|| {
             assert_eq!(bench.compact, None, "no file covers it yet");
             bench.written().header.last.index
         });
         assert_eq!(ordered(&bench), None);
         assert_eq!((bench.compact, first_index(&bench)), (Some(file), file.get() + 1));
-        assert_eq!(bench.kept_files, Some(vec![file]), "the log reaches back to no other file");
+        assert_eq!(bench.retained_snapshots, Some(vec![file]), "the log reaches back to no other file");
         assert_eq!(bench.node.raft().progress(N3).map(|(_, state)| state), Some("snapshot"));
         bench.conflict(N3, id(4));
         bench.ticks(50);
         assert_eq!(bench.transfers.last().map(|transfer| transfer.id.index), Some(file));
         // Other peers find the same damage.
         bench.compact = None;
-        entry_damaged(&mut bench, index);
+        entry_corrupt(&mut bench, index);
         assert_eq!((bench.compact, ordered(&bench), &bench.halt), (None, None, &None));
     }
 }
 
 #[test]
-fn a_leader_that_cannot_send_an_entry_that_no_file_can_cover_makes_way() {
-    let mut bench = of_three();
+fn a_leader_halts_on_an_unreadable_entry_that_no_snapshot_can_cover() {
+    let mut bench = three_nodes();
     bench.elect();
     bench.ask(set("k", "v"));
     bench.persist();
-    entry_damaged(&mut bench, 2);
+    entry_corrupt(&mut bench, 2);
     assert!(matches!(bench.halt, Some(HaltReason::UnreadableLog { .. })), "{:?}", bench.halt);
     // A follower's entry may still be replaced, and its leader does not need it.
-    let mut bench = of_three();
+    let mut bench = three_nodes();
     bench.peer(N2, append(N2, 1, (0, 0), vec![nth(1), nth(2)], 1));
-    entry_damaged(&mut bench, 2);
+    entry_corrupt(&mut bench, 2);
     assert_eq!(bench.halt, None);
 }

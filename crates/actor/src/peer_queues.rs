@@ -1,0 +1,195 @@
+//! The peers with which this node is linked, and what goes out to each.
+//!
+//! The node says which peers it needs. For each of them the actor keeps an outbox, and the transfer that is wanted. A
+//! link and a courier empty them in tasks of their own. When the actor closes the outlets of a peer, both end in order:
+//! they report everything that was not delivered, as they do when a connection breaks.
+//!
+//! # Invariants
+//! - A peer keeps its outlets, and its link, while it is looked for where the link has found it. If its name changes, its
+//!   link keeps the old name.
+//! - Nothing goes into closed outlets. A peer that comes back gets new ones.
+//! - Outlets always get a link and a courier, even if they are closed before those begin: the courier must report a
+//!   transfer that was requested meanwhile as failed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use lograft_node::limits::Limits;
+use lograft_node::{DiskWatermark, Forward, PeerMessage, Transfer};
+use lograft_types::{Member, NodeId};
+use tokio::sync::{mpsc, watch};
+
+use super::outbox::Outbox;
+use super::peers::KnownPeers;
+
+/// What goes out to one peer, for its link and its courier.
+#[derive(Debug)]
+pub struct PeerQueueHandle {
+    /// The peer.
+    pub peer: Member,
+    /// Where to look for it now, the likeliest URL first.
+    pub urls: watch::Receiver<Vec<String>>,
+    /// Messages and forwarded requests.
+    pub outbox: Arc<Outbox>,
+    /// The transfer of a database file that is wanted now. A new one replaces it. Closed with the outbox.
+    pub transfers: watch::Receiver<Option<Transfer>>,
+}
+
+/// The outlets of all peers. See the [module](self).
+#[derive(Debug)]
+pub(super) struct PeerQueues {
+    limits: Limits,
+    peers: BTreeMap<NodeId, PeerQueue>,
+    /// Unbounded, because the actor must not wait. Each new peer causes one message, and the receiver only spawns
+    /// tasks.
+    begun: mpsc::UnboundedSender<PeerQueueHandle>,
+    known: KnownPeers,
+}
+
+/// The actor's end.
+#[derive(Debug)]
+struct PeerQueue {
+    urls: watch::Sender<Vec<String>>,
+    outbox: Arc<Outbox>,
+    snapshot_sender: watch::Sender<Option<Transfer>>,
+}
+
+impl PeerQueues {
+    /// Creates outlets without peers. The receiver yields each peer that is added, so that it can be linked. `known` is
+    /// told all of them.
+    pub(super) fn new(limits: Limits, known: KnownPeers) -> (Self, mpsc::UnboundedReceiver<PeerQueueHandle>) {
+        let (begun, begins) = mpsc::unbounded_channel();
+        (Self { limits, peers: BTreeMap::new(), begun, known }, begins)
+    }
+
+    /// Replaces the set of peers.
+    pub(super) fn set(&mut self, peers: Vec<Member>) {
+        self.known.send_replace(Some(peers.as_slice().into()));
+        let is_gone = |id: &NodeId, _: &mut PeerQueue| !peers.iter().any(|peer| peer.id == *id);
+        for (_, gone) in self.peers.extract_if(.., is_gone) {
+            gone.outbox.close();
+        }
+        for peer in peers {
+            let Some(queue) = self.peers.get(&peer.id) else {
+                self.begin(peer);
+                continue;
+            };
+            queue.urls.send_if_modified(|urls| {
+                let before = std::mem::replace(urls, peer.peer_urls);
+                before != *urls
+            });
+        }
+    }
+
+    fn begin(&mut self, peer: Member) {
+        let outbox = Arc::new(Outbox::new(&self.limits));
+        let (snapshot_sender, transfers) = watch::channel(None);
+        let (sender, urls) = watch::channel(peer.peer_urls.clone());
+        self.peers.insert(peer.id, PeerQueue { urls: sender, outbox: Arc::clone(&outbox), snapshot_sender });
+        // Without a receiver, nothing is linked.
+        let _ = self.begun.send(PeerQueueHandle { peer, urls, outbox, transfers });
+    }
+
+    /// Puts a message into the outbox of `to`, if that is a peer.
+    pub(super) fn push(&self, to: NodeId, message: PeerMessage) {
+        if let Some(queue) = self.peers.get(&to) {
+            queue.outbox.push(message);
+        }
+    }
+
+    /// A tick has passed.
+    pub(super) fn tick(&self) {
+        self.peers.values().for_each(|queue| queue.outbox.tick());
+    }
+
+    /// Keeps what is known of a peer's disk. The next handshake tells the peer.
+    pub(super) fn set_watermark(&self, peer: NodeId, watermark: DiskWatermark) {
+        if let Some(queue) = self.peers.get(&peer) {
+            queue.outbox.set_watermark(watermark);
+        }
+    }
+
+    /// Delivers a request for the leader.
+    ///
+    /// # Errors
+    /// Hands it back if it was not taken.
+    pub(super) fn push_forward(&self, forward: Forward) -> Result<(), Forward> {
+        match self.peers.get(&forward.to) {
+            Some(queue) => queue.outbox.push_forward(forward),
+            None => Err(forward),
+        }
+    }
+
+    /// Sends a database file. This replaces a transfer to the same peer that is still running.
+    ///
+    /// # Errors
+    /// Hands the transfer back if it does not go to a peer.
+    pub(super) fn send_file(&self, transfer: Transfer) -> Result<(), Transfer> {
+        let queue = self.peers.get(&transfer.to).ok_or(transfer)?;
+        queue.snapshot_sender.send_replace(Some(transfer));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use lograft_node::ForwardId;
+    use lograft_node::ForwardRequest;
+
+    use super::*;
+
+    fn peer(id: u64, url: &str) -> Member {
+        Member { id: NodeId::new(id), name: format!("n{id}"), peer_urls: vec![url.to_owned()] }
+    }
+
+    fn begun(begins: &mut mpsc::UnboundedReceiver<PeerQueueHandle>) -> Vec<PeerQueueHandle> {
+        std::iter::from_fn(|| begins.try_recv().ok()).collect()
+    }
+
+    fn is_closed(peer_queues: &PeerQueueHandle) -> bool {
+        let is_closed = peer_queues.outbox.closed().now_or_never().is_some();
+        assert_eq!(peer_queues.transfers.has_changed().is_err(), is_closed, "both end together");
+        is_closed
+    }
+
+    #[test]
+    fn new_peers_get_a_queue_and_removed_peers_lose_theirs() {
+        let (mut peer_queues, mut begins) = PeerQueues::new(Limits::default(), KnownPeers::new(None));
+        peer_queues.set(vec![peer(2, "a"), peer(3, "b")]);
+        let first = begun(&mut begins);
+        assert_eq!(first.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [2, 3]);
+        peer_queues.set(vec![Member { name: "two".to_owned(), ..peer(2, "a") }, peer(4, "c")]);
+        let second = begun(&mut begins);
+        assert_eq!(second.iter().map(|handle| handle.peer.id.get()).collect::<Vec<_>>(), [4]);
+        assert_eq!(first.iter().map(is_closed).collect::<Vec<_>>(), [false, true]);
+
+        // One peer has a new URL: its link decides whether it has to move.
+        peer_queues.set(vec![peer(2, "d"), peer(4, "c")]);
+        assert!(begun(&mut begins).is_empty());
+        assert!(!is_closed(&first[0]) && !is_closed(&second[0]));
+        assert_eq!(*first[0].urls.borrow(), ["d"]);
+        assert!(first[0].urls.has_changed().unwrap() && !second[0].urls.has_changed().unwrap());
+    }
+
+    #[test]
+    fn a_message_for_an_unknown_peer_is_returned() {
+        let (mut peer_queues, mut begins) = PeerQueues::new(Limits::default(), KnownPeers::new(None));
+        peer_queues.set(vec![peer(2, "a")]);
+        let handle = begun(&mut begins).pop().unwrap();
+        handle.outbox.link_up();
+        let to = NodeId::new(2);
+        let forward = |id| Forward::new(to, ForwardId(id), ForwardRequest::ReadIndex, 1000);
+        let file =
+            lograft_storage::snapshot::SnapshotId { index: lograft_types::LogIndex::new(1), crc32c: 2 };
+        let transfer = Transfer { to, term: lograft_types::Term::new(3), id: file, bytes_per_second: 4 };
+        assert_eq!(peer_queues.push_forward(forward(1)), Ok(()));
+        assert_eq!(peer_queues.send_file(transfer), Ok(()));
+        peer_queues.set(Vec::new());
+        assert_eq!(peer_queues.push_forward(forward(2)), Err(forward(2)));
+        assert_eq!(peer_queues.send_file(transfer), Err(transfer));
+        let left = handle.outbox.link_down();
+        assert_eq!(left, [forward(1)], "the link hands back what it had");
+        assert_eq!(*handle.transfers.borrow(), Some(transfer), "and so does the courier");
+    }
+}

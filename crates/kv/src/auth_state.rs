@@ -1,0 +1,97 @@
+//! The roles and users of a store, with what is derived from them once for each change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use twox_hash::XxHash3_128;
+
+use crate::access::{Access, AccessChange, MAX_ACCESS_BYTES, Resources, Role, owner_id};
+use crate::effect::Refusal;
+use crate::line::{BorrowedLine, Line};
+use crate::selection::KeyRange;
+
+/// The access of a store. Cloning is O(1).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AuthState {
+    access: Arc<Access>,
+    /// Of its line; 0 if there is none.
+    hash: u128,
+    /// At most [`MAX_ACCESS_BYTES`], unless it is refused.
+    size_bytes: u32,
+    /// The roles with a quota, by name.
+    quotas: Arc<BTreeMap<String, Quota>>,
+}
+
+impl AuthState {
+    /// The quota of a role, if it has one.
+    pub(crate) fn quota(&self, role: &str) -> Option<&Quota> {
+        self.quotas.get(role)
+    }
+
+    pub(crate) const fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
+    pub(crate) const fn hash(&self) -> u128 {
+        self.hash
+    }
+
+    pub(crate) const fn size_bytes(&self) -> u64 {
+        self.size_bytes as u64
+    }
+
+    /// What its line says, if it has one: a store without any roles and users has none.
+    pub(crate) fn line(&self) -> Option<&Access> {
+        (*self.access != Access::default()).then_some(&*self.access)
+    }
+
+    pub(crate) fn new(access: Access) -> Self {
+        let quotas = Arc::new(quotas(&access));
+        let mut auth = Self { access: Arc::new(access), hash: 0, size_bytes: 0, quotas };
+        if let Some(access) = auth.line() {
+            let (line, mut bytes): (BorrowedLine<'_>, _) = (Line::Access(access), Vec::new());
+            line.append_to(&mut bytes);
+            auth.hash = XxHash3_128::oneshot(&bytes);
+            auth.size_bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        }
+        auth
+    }
+
+    /// This with a change.
+    ///
+    /// # Errors
+    /// Why the change is refused.
+    pub(crate) fn changed(&self, change: &AccessChange) -> Result<Self, Refusal> {
+        let changed = Self::new(Access::clone(&self.access).with(change)?);
+        if changed.size_bytes() > MAX_ACCESS_BYTES { Err(Refusal::AccessFull) } else { Ok(changed) }
+    }
+}
+
+/// What is to be known of a role to judge a command.
+#[derive(Debug)]
+pub(crate) struct Quota {
+    pub(crate) limit: Resources,
+    /// The keys that its users may write: ranges in order, none of which touches another one.
+    pub(crate) writable: Vec<KeyRange>,
+    /// Its users, as leases name them.
+    pub(crate) owners: Vec<u64>,
+}
+
+fn quotas(access: &Access) -> BTreeMap<String, Quota> {
+    let limited = access.roles.iter().filter(|(_, role)| !role.quota.is_zero());
+    let quota = |(name, role): (&String, &Role)| {
+        (name.clone(), Quota { limit: role.quota, writable: role.writable(), owners: Vec::new() })
+    };
+    let mut quotas: BTreeMap<_, _> = limited.map(quota).collect();
+    if !quotas.is_empty() {
+        for (name, user) in &access.users {
+            let owner = owner_id(name);
+            for role in &user.roles {
+                if let Some(quota) = quotas.get_mut(role) {
+                    quota.owners.push(owner);
+                }
+            }
+        }
+    }
+    quotas
+}

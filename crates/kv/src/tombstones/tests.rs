@@ -1,0 +1,129 @@
+//! Which deletions are remembered, and until when.
+
+use bytes::Bytes;
+use lograft_types::LogIndex;
+
+use super::*;
+use crate::{Command, Op, Store, Txn};
+
+fn apply(store: &mut Store, command: &Command) {
+    store.apply_command(LogIndex::new(store.applied().get() + 1), command);
+}
+
+fn set(store: &mut Store, key: &str) {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    apply(store, &Command::Set { key, value: Bytes::new(), if_mod_revision: None });
+}
+
+fn delete(store: &mut Store, key: &str) {
+    apply(store, &Command::Delete { key: Bytes::copy_from_slice(key.as_bytes()), if_mod_revision: None });
+}
+
+fn tombstones(store: &Store) -> Vec<(&str, u64)> {
+    let all = store.tombstones().range_from(Bound::Unbounded);
+    all.map(|(key, revision)| (str::from_utf8(key).unwrap(), revision.get())).collect()
+}
+
+#[test]
+fn a_tombstone_is_kept_until_the_key_exists_again() {
+    let mut store = Store::new();
+    for key in ["a", "b", "c"] {
+        set(&mut store, key);
+    }
+    delete(&mut store, "a");
+    assert_eq!((tombstones(&store), store.compacted_through()), (vec![], None), "not before all nodes can");
+    store.enable_tombstones();
+    delete(&mut store, "c");
+    delete(&mut store, "c");
+    delete(&mut store, "b");
+    assert_eq!(tombstones(&store), [("b", 7), ("c", 6)]);
+    set(&mut store, "c");
+    assert_eq!((tombstones(&store), store.compacted_through()), (vec![("b", 7)], Some(Revision::new(5))));
+    store.enable_tombstones();
+    assert_eq!(store.compacted_through(), Some(Revision::new(5)), "it begins once");
+}
+
+#[test]
+fn a_delete_that_evicts_many_tombstones_is_long_work() {
+    let mut store = Store::new();
+    store.enable_tombstones();
+    (0..MAX_TOMBSTONES).for_each(|number| set(&mut store, &format!("{number:06}")));
+    let delete = Command::Delete { key: "x".into(), if_mod_revision: None }.encode();
+    assert!(!store.is_long(&delete, 5000));
+    let range = KeyRange::default();
+    let success = vec![Op::DeleteRange { range, prev_kv: false }];
+    apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));
+    assert!(store.is_long(&delete, 5000));
+    set(&mut store, "000000");
+    assert!(!store.is_long(&delete, 5000), "there is room for one");
+    let two = |operation: fn(Bytes) -> Op| vec![operation("x".into()), operation("y".into())];
+    let success = two(|key| Op::Delete { key, prev_kv: false });
+    assert!(store.is_long(&Command::Txn(Txn { success, ..Txn::default() }).encode(), 5000));
+    let compact = |through| Command::CompactTombstones { through: Revision::new(through) }.encode();
+    assert!(store.is_long(&compact(store.revision().get()), 5000));
+}
+
+#[test]
+fn an_entry_compacts_old_tombstones() {
+    let mut store = Store::new();
+    store.enable_tombstones();
+    for key in ["a", "b", "c"] {
+        set(&mut store, key);
+    }
+    for key in ["c", "b", "a"] {
+        delete(&mut store, key);
+    }
+    let compact = |store: &mut Store, through| {
+        let before = store.revision();
+        apply(store, &Command::CompactTombstones { through: Revision::new(through) });
+        assert_eq!(store.revision(), before, "it takes no revision");
+        (tombstones(store).len(), store.compacted_through().unwrap().get())
+    };
+    assert_eq!(compact(&mut store, 5), (2, 5));
+    assert_eq!(compact(&mut store, 3), (2, 5), "nothing comes back");
+    assert_eq!(compact(&mut store, 99), (0, 7), "the future is not forgotten");
+}
+
+#[test]
+fn the_oldest_tombstones_are_evicted_when_there_are_too_many() {
+    let mut store = Store::new();
+    store.enable_tombstones();
+    let keys: Vec<String> = (0..=MAX_TOMBSTONES).map(|number| format!("k{number:06}")).collect();
+    keys.iter().for_each(|key| set(&mut store, key));
+    let first = store.revision().next();
+    delete(&mut store, &keys[0]);
+    delete(&mut store, &keys[1]);
+    // All others at once, but for one.
+    let range = KeyRange { start: keys[2].clone().into(), end: Some(keys[MAX_TOMBSTONES].clone().into()) };
+    let success = vec![Op::DeleteRange { range, prev_kv: false }];
+    apply(&mut store, &Command::Txn(Txn { success, ..Txn::default() }));
+    assert_eq!(store.tombstones().len(), MAX_TOMBSTONES);
+    delete(&mut store, &keys[MAX_TOMBSTONES]);
+    assert_eq!((store.tombstones().len(), store.compacted_through()), (MAX_TOMBSTONES, Some(first)));
+    assert_eq!(store.recompute_hash(), store.state_hash());
+}
+
+#[test]
+fn long_keys_count_by_their_bytes() {
+    let mut store = Store::new();
+    store.enable_tombstones();
+    let keys = ["a", "b", "c"].map(|key| key.repeat(MAX_TOMBSTONES_BYTES / 2));
+    keys.iter().for_each(|key| set(&mut store, key));
+    keys.iter().for_each(|key| delete(&mut store, key));
+    assert_eq!((store.tombstones().len(), store.compacted_through()), (2, Some(Revision::new(5))));
+}
+
+#[test]
+fn a_command_that_evicts_no_tombstone_is_not_long_work() {
+    let mut store = Store::new();
+    store.enable_tombstones();
+    (0..6000).for_each(|number| set(&mut store, &format!("{number:01250}")));
+    let only = |operation| Command::Txn(Txn { success: vec![operation], ..Txn::default() });
+    apply(&mut store, &only(Op::DeleteRange { range: KeyRange::default(), prev_kv: false }));
+    let delete = Command::Delete { key: "x".into(), if_mod_revision: None };
+    for command in
+        [Command::Checkpoint(crate::Checkpoint::default()), only(Op::Get { key: "x".into() }), delete]
+    {
+        assert!(!store.is_long(&command.encode(), 5000), "{command:?}");
+    }
+}

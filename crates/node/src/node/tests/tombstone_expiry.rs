@@ -1,0 +1,60 @@
+//! When deletions are forgotten, and what others hear of changes.
+
+use bytes::Bytes;
+use lograft_types::Revision;
+
+use super::*;
+
+fn delete(key: &'static str) -> ClientRequest {
+    let key = Bytes::from_static(key.as_bytes());
+    ClientRequest::Write(lograft_kv::Command::Delete { key, if_mod_revision: None })
+}
+
+fn write(bench: &mut Bench, request: ClientRequest) {
+    bench.ask(request);
+    bench.persist();
+}
+
+/// Ticks of 10 ms pass, and what is proposed meanwhile is committed.
+fn pass(bench: &mut Bench, ticks: u32) {
+    for _ in 0..ticks {
+        bench.ticks(1);
+        bench.persist();
+    }
+}
+
+#[test]
+fn tombstones_expire_after_the_retention_period() {
+    let mut bench = alone_within(Limits { tombstone_retention_ms: 6_400, ..Limits::default() });
+    for key in ["a", "b"] {
+        write(&mut bench, set(key, "value"));
+    }
+    assert_eq!(
+        bench.node.store().compacted_through(),
+        Some(Revision::new(1)),
+        "the first configuration begins it"
+    );
+    write(&mut bench, delete("a"));
+    pass(&mut bench, 300);
+    write(&mut bench, delete("b"));
+    pass(&mut bench, 330);
+    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(1)));
+    pass(&mut bench, 30);
+    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(4)), "b was deleted later");
+    pass(&mut bench, 300);
+    assert_eq!(bench.node.store().compacted_through(), Some(Revision::new(5)));
+    let last = bench.node.raft().last();
+    pass(&mut bench, 2_000);
+    assert_eq!(bench.node.raft().last(), last, "nothing is left to forget, so nothing is proposed");
+}
+
+#[test]
+fn every_change_is_published_after_it_is_applied() {
+    let mut bench = alone();
+    write(&mut bench, set("k", "value"));
+    write(&mut bench, delete("nothing"));
+    write(&mut bench, delete("k"));
+    let published: Vec<_> =
+        bench.changes.iter().map(|change| (change.revision.get(), change.stored.is_some())).collect();
+    assert_eq!(published, [(2, true), (3, false)]);
+}

@@ -1,0 +1,153 @@
+//! Database files as the node needs them: loads a map from one, checks one, and writes one that is checked.
+
+use std::path::Path;
+
+use lograft_kv::{BlockCheck, LineError, Store, StoreBlock, StoreCheck, StoreLines};
+use lograft_storage::Os;
+use lograft_storage::snapshot::{
+    CheckLines, Lines, SnapshotBlock, SnapshotError, SnapshotFile, SnapshotHeader, SnapshotId, SnapshotWriter,
+};
+use lograft_types::EntryId;
+
+/// A database file, durable under its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotInfo {
+    /// What identifies it.
+    pub id: SnapshotId,
+    /// The last entry that it covers.
+    pub last: EntryId,
+    /// The keys in it.
+    pub keys: u64,
+    /// Its size in bytes.
+    pub size_bytes: u64,
+}
+
+impl<O: Os> From<&SnapshotFile<O>> for SnapshotInfo {
+    fn from(file: &SnapshotFile<O>) -> Self {
+        let header = file.header();
+        Self { id: file.id(), last: header.last, keys: header.keys, size_bytes: file.size_bytes() }
+    }
+}
+
+/// The lines of a store, as the writer of a database file takes them.
+pub fn snapshot_lines(mut lines: StoreLines) -> Lines {
+    Box::new(move |out| {
+        lines.next(out);
+        Ok(())
+    })
+}
+
+/// Loads the map from a database file, on up to `threads` threads. Everything is checked: the bytes, the order of the
+/// keys, their number, and the state hash.
+///
+/// # Errors
+/// What is wrong with the file.
+pub fn load<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<Store, SnapshotError> {
+    let blocks = read_blocks(file, threads, WITH_PAIRS)?;
+    let header = file.header();
+    let store = Store::assemble(blocks, header.last.index, header.revision);
+    let store = store.map_err(|error| file.corrupt(error.to_string()))?;
+    check(file, store.len() as u64, store.state_hash())?;
+    Ok(store)
+}
+
+/// Checks everything that [`load`] checks, without holding the map in memory.
+///
+/// # Errors
+/// What is wrong with the file.
+pub fn verify<O: Os>(file: &SnapshotFile<O>, threads: usize) -> Result<(), SnapshotError> {
+    let mut sums = StoreCheck::default();
+    for block in read_blocks(file, threads, WITHOUT_PAIRS)? {
+        sums.add(block).map_err(|error| file.corrupt(error.to_string()))?;
+    }
+    check_sums(file, sums)
+}
+
+/// A writer of the database file of a state. What it reads back from the disk must pass the checks of [`load`]: once the
+/// file has its name, the log before it goes, and no bug that loses a line may go unseen until then.
+///
+/// # Panics
+/// As [`SnapshotWriter::new`].
+pub fn snapshot_writer<O: Os>(os: O, dir: &Path, header: SnapshotHeader, lines: Lines) -> SnapshotWriter<O> {
+    let (mut sums, mut number) = (StoreCheck::default(), 0);
+    let check: CheckLines<O> = Box::new(move |file, block| {
+        let Some(block) = block else { return check_sums(file, std::mem::take(&mut sums)) };
+        let block = parse(file, number, &block, WITHOUT_PAIRS)?;
+        number += 1;
+        sums.add(block).map_err(|error| file.corrupt(error.to_string()))
+    });
+    SnapshotWriter::new(os, dir, header, lines, check)
+}
+
+fn check_sums<O: Os>(file: &SnapshotFile<O>, sums: StoreCheck) -> Result<(), SnapshotError> {
+    let keys = sums.keys();
+    let hash = sums.state_hash(file.header().revision).map_err(|error| file.corrupt(error.to_string()))?;
+    check(file, keys, hash)
+}
+
+/// Checks that a file holds what its header says.
+fn check<O: Os>(file: &SnapshotFile<O>, keys: u64, state_hash: u128) -> Result<(), SnapshotError> {
+    let header = file.header();
+    if keys != header.keys {
+        return Err(file.corrupt(format!("it has {keys} keys, its header says {}", header.keys)));
+    }
+    if state_hash != header.state_hash {
+        let expected = header.state_hash;
+        let reason = format!("its state hash is {state_hash:032x}, its header says {expected:032x}");
+        return Err(file.corrupt(reason));
+    }
+    Ok(())
+}
+
+/// Parses the lines of a block, and says how many keys they have.
+type Parser<T> = fn(&[u8]) -> Result<(u64, T), LineError>;
+
+const WITH_PAIRS: Parser<StoreBlock> = |lines| StoreBlock::parse(lines).map(|block| (block.keys(), block));
+const WITHOUT_PAIRS: Parser<BlockCheck> = |lines| BlockCheck::parse(lines).map(|block| (block.keys(), block));
+
+/// Reads and parses the blocks of a file on several threads.
+fn read_blocks<O: Os, T: Send>(
+    file: &SnapshotFile<O>,
+    threads: usize,
+    parser: Parser<T>,
+) -> Result<Vec<T>, SnapshotError> {
+    let read = |number: usize| parse(file, number, &file.read_block(number)?, parser);
+    let blocks = file.blocks();
+    if threads <= 1 || blocks == 1 {
+        return (0..blocks).map(read).collect();
+    }
+    let blocks_per_thread = blocks.div_ceil(threads);
+    std::thread::scope(|scope| {
+        let read = &read;
+        let workers: Vec<_> = (0..blocks)
+            .step_by(blocks_per_thread)
+            .map(|first| {
+                let numbers = first..(first + blocks_per_thread).min(blocks);
+                scope.spawn(move || numbers.map(read).collect::<Result<Vec<T>, SnapshotError>>())
+            })
+            .collect();
+        let mut all = Vec::with_capacity(blocks);
+        for worker in workers {
+            let made = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            all.extend(made?);
+        }
+        Ok(all)
+    })
+}
+
+/// Parses the lines of the block with this number.
+fn parse<O: Os, T>(
+    file: &SnapshotFile<O>,
+    number: usize,
+    block: &SnapshotBlock,
+    parser: Parser<T>,
+) -> Result<T, SnapshotError> {
+    let (keys, parsed) = parser(&block.lines).map_err(|error| {
+        let reason = format!("block {number}: {error}");
+        if error.is_newer() { file.newer(reason) } else { file.corrupt(reason) }
+    })?;
+    if keys != block.keys {
+        return Err(file.corrupt(format!("block {number} has {keys} keys, not {}", block.keys)));
+    }
+    Ok(parsed)
+}

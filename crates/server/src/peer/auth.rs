@@ -1,0 +1,466 @@
+//! Whether the sender of a message is the member that it claims to be.
+//!
+//! Over TLS, the certificate of the connection says whose messages come on it. Without TLS nothing proves that.
+//!
+//! A message may come from a member that this node does not know yet, because its configuration lags (thesis §4.1). Then
+//! the members that the node does know must say that there is a member of that name ([`Registry`]): the authority may have
+//! made certificates for others, too, and for members that were removed. But those who answer may lag as well. Only a
+//! majority has one among them that knows a later configuration. If fewer answer, and none of them knows the name, a
+//! certificate that is bound to this cluster is enough, or one for a name that the operator has listed and that this node
+//! does not know to be removed, because a refusal could cost the cluster its only majority. That does not hold for a node
+//! that is confirmed to be current over the links that it has: anybody can keep the others from taking a new connection.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::{self, OptionFuture, join_all};
+use lograft_node::{ClientRequest, Refusal};
+use lograft_types::{ClusterId, LogIndex, MAX_NAME_BYTES, Member, Membership, NodeId};
+use tokio::time::{Instant, timeout};
+use tonic::Extensions;
+
+use super::dialer::Dialer;
+use crate::peer::join;
+use crate::tls::Certificate;
+use lograft_actor::sanitize::sanitize;
+use lograft_actor::single_flight::SingleFlight;
+use lograft_actor::{NodeHandle, PeerHandle, RequestOptions};
+use lograft_proto::v1;
+
+/// The other members are asked for news at most this often.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long each of them may take to answer.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The sender of a stream who is no known member has to prove itself again after this time: it may have been believed only
+/// because nobody else answered.
+const UNKNOWN_PEER_AUTH_TTL: Duration = Duration::from_secs(2);
+
+/// Stands for a sender that has not said who it is. No member has this id, so [`PeerAuth::check`] accepts the certificate of any
+/// member for it.
+pub(super) const UNNAMED: NodeId = NodeId::new(0);
+
+/// What the other members have said.
+#[derive(Debug)]
+struct MemberSurvey {
+    /// The members that this node knew when it asked.
+    asked: Arc<[Member]>,
+    /// The members that they know.
+    names: BTreeSet<String>,
+    /// With this node, those who have answered are a majority of the voters that it knows, or this node is current.
+    is_majority: bool,
+    /// The index of this node's committed configuration; 0 if it is unknown or not needed.
+    own_index: LogIndex,
+}
+
+/// A member that the operator has listed for this node.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    /// A configuration that is known to include it. If this node has got that far and does not know it, it was removed.
+    pub(crate) member_at: Option<LogIndex>,
+}
+
+/// What the other members say about who is one, for a node whose own configuration lags.
+#[derive(Debug)]
+pub(crate) struct Registry {
+    dialer: Dialer,
+    /// Has the name and the incarnation of this node, by which the others know it.
+    question: v1::JoinRequest,
+    listed: Vec<Listed>,
+    /// Says whether this node is current.
+    node: Option<NodeHandle>,
+    survey: SingleFlight<Arc<MemberSurvey>>,
+}
+
+impl Registry {
+    pub(crate) fn new(dialer: Dialer, name: String, incarnation: u64, listed: Vec<Listed>) -> Self {
+        let question = v1::JoinRequest { name, incarnation, ..join::join_request() };
+        Self { dialer, question, listed, node: None, survey: SingleFlight::default() }
+    }
+
+    /// The same for this node, which knows all members while a majority confirms it.
+    pub(crate) fn with_node(self, node: NodeHandle) -> Self {
+        Self { node: Some(node), ..self }
+    }
+
+    /// Whether a certificate that names no member which this node knows is accepted. See the [module](self).
+    async fn accepts(&self, actor: &PeerHandle, certificate: &Certificate) -> bool {
+        // What was asked for so long ago has just arrived, if a member was silent.
+        let mut survey =
+            self.survey.since(Instant::now() - SURVEY_TIMEOUT - SURVEY_INTERVAL, self.ask(actor)).await;
+        if survey.asked != actor.members().await {
+            // It may name a member that was removed since.
+            survey = self.survey.since(Instant::now(), self.ask(actor)).await;
+        }
+        let cluster = actor.identity().cluster;
+        let is_named = |name: &String| certificate.identifies(name, Some(cluster));
+        let mut listed =
+            self.listed.iter().filter(|listed| listed.member_at.is_none_or(|at| survey.own_index < at));
+        let may_be_new = certificate.is_bound_to(cluster) || listed.any(|listed| is_named(&listed.name));
+        survey.names.iter().any(is_named) || (!survey.is_majority && may_be_new)
+    }
+
+    /// Asks all other members: each of them may lag, too.
+    fn ask(&self, actor: &PeerHandle) -> impl Future<Output = Arc<MemberSurvey>> + Send + use<> {
+        let (dialer, question, actor) = (self.dialer.clone(), self.question.clone(), actor.clone());
+        let node = self.node.clone();
+        async move {
+            let ask = async |member: Member| {
+                let url = member.peer_urls.first()?;
+                let reported = join::members(&dialer, &member.name, url, question.clone());
+                Some((member.id, timeout(SURVEY_TIMEOUT, reported).await.ok()?.ok()?))
+            };
+            let asked = actor.members().await;
+            let barrier = node.as_ref().map(|node| {
+                node.request(ClientRequest::Barrier, RequestOptions::with_timeout(SURVEY_TIMEOUT))
+            });
+            let reported = join_all(asked.iter().cloned().map(ask));
+            let (reported, confirmed) = future::join(reported, OptionFuture::from(barrier)).await;
+            if matches!(confirmed, Some(Ok(_))) {
+                let names = actor.members().await.iter().map(|member| member.name.clone()).collect();
+                return Arc::new(MemberSurvey { asked, names, is_majority: true, own_index: LogIndex::ZERO });
+            }
+            let reported: Vec<_> = reported.into_iter().flatten().collect();
+            let ids: Vec<_> = asked.iter().map(|member| member.id).collect();
+            let is_majority = is_majority(actor.identity().node, &ids, &reported);
+            let status = OptionFuture::from(node.as_ref().map(NodeHandle::status)).await.and_then(Result::ok);
+            let own_index = status.map_or(LogIndex::ZERO, |status| status.configuration_index);
+            Arc::new(MemberSurvey { asked, names: names_since(own_index, reported), is_majority, own_index })
+        }
+    }
+}
+
+/// The members of the configurations from this entry on. An older one may list a member that was removed since.
+fn names_since(index: LogIndex, reported: Vec<(NodeId, Membership)>) -> BTreeSet<String> {
+    let newer = reported.into_iter().filter(|(_, reported)| reported.index >= index);
+    newer.flat_map(|(_, reported)| reported.members).map(|member| member.name).collect()
+}
+
+/// Whether this node and those who have answered are a majority. Learners do not count: the members can change without them.
+fn is_majority(own: NodeId, asked: &[NodeId], reported: &[(NodeId, Membership)]) -> bool {
+    let Some((_, newest)) = reported.iter().max_by_key(|(_, reported)| reported.index) else { return false };
+    let votes = |id: &&NodeId| !newest.learners.contains(id);
+    let answered = reported.iter().map(|(id, _)| id).chain([&own]).filter(votes);
+    2 * answered.count() > asked.iter().chain([&own]).filter(votes).count()
+}
+
+/// What proves who sends the messages of one request or stream.
+#[derive(Clone, Debug)]
+pub(super) struct PeerAuth {
+    /// `None`: the connection has no TLS.
+    certificate: Option<Arc<Certificate>>,
+    actor: PeerHandle,
+    registry: Option<Arc<Registry>>,
+    cached: Option<CachedAuth>,
+}
+
+/// The last sender that was believed. It is asked for its proof again whenever the members change: whether the node takes it
+/// for removed depends on what it has said about itself, which may be a lie.
+#[derive(Clone, Debug)]
+struct CachedAuth {
+    from: NodeId,
+    among: Arc<[Member]>,
+    /// `None`: the sender is one of those members.
+    until: Option<Instant>,
+}
+
+impl CachedAuth {
+    fn is_valid(&self, from: NodeId, members: &Arc<[Member]>) -> bool {
+        let is_fresh = self.until.is_none_or(|until| Instant::now() < until);
+        self.from == from && Arc::ptr_eq(&self.among, members) && is_fresh
+    }
+}
+
+impl PeerAuth {
+    /// The proof of a call with these extensions.
+    pub(super) fn new(call: &Extensions, actor: &PeerHandle, registry: Option<Arc<Registry>>) -> Self {
+        Self { certificate: call.get().cloned(), actor: actor.clone(), registry, cached: None }
+    }
+
+    /// Checks that a message is from the node with this id.
+    ///
+    /// # Errors
+    /// [`Refusal::OtherCertificate`]
+    pub(super) async fn check(&mut self, from: NodeId) -> Result<(), Refusal> {
+        let Some(certificate) = &self.certificate else { return Ok(()) };
+        let members = self.actor.members().await;
+        if self.cached.as_ref().is_some_and(|cached| cached.is_valid(from, &members)) {
+            return Ok(());
+        }
+        let member = members.iter().find(|member| member.id == from);
+        if let Some(member) = member {
+            self.check_name(&member.name)?;
+        } else if !self.names_one_of(&members) {
+            let was_removed = self.cached.as_ref().is_some_and(|before| self.names_one_of(&before.among));
+            if was_removed || !self.is_unknown_member(certificate).await {
+                return Err(self.unknown_peer_refusal());
+            }
+        }
+        let until = member.is_none().then(|| Instant::now() + UNKNOWN_PEER_AUTH_TTL);
+        self.cached = Some(CachedAuth { from, among: members, until });
+        Ok(())
+    }
+
+    /// The same for a message that only a member which this node knows may send.
+    ///
+    /// # Errors
+    /// [`Refusal::OtherCertificate`]
+    pub(super) async fn check_member(&mut self, from: NodeId) -> Result<(), Refusal> {
+        if self.certificate.is_some() && !self.actor.members().await.iter().any(|member| member.id == from) {
+            return Err(self.unknown_peer_refusal());
+        }
+        self.check(from).await
+    }
+
+    /// Checks that the certificate is of a member that this node knows.
+    pub(super) async fn check_known(&self) -> Result<(), Refusal> {
+        self.names_one_of(&self.actor.members().await)
+            .then_some(())
+            .ok_or_else(|| self.unknown_peer_refusal())
+    }
+
+    /// Whether the certificate is of one of these members.
+    fn names_one_of(&self, members: &[Member]) -> bool {
+        members.iter().any(|member| self.may_be(&member.name, self.actor.identity().cluster))
+    }
+
+    /// Whether the certificate is of a member that this node does not know yet.
+    async fn is_unknown_member(&self, certificate: &Certificate) -> bool {
+        match &self.registry {
+            Some(registry) => registry.accepts(&self.actor, certificate).await,
+            None => certificate.is_bound_to(self.actor.identity().cluster),
+        }
+    }
+
+    /// Whether the sender can be this member of another cluster. Without TLS nothing contradicts it.
+    pub(super) fn may_be(&self, member: &str, cluster: ClusterId) -> bool {
+        self.certificate.as_ref().is_none_or(|certificate| certificate.identifies(member, Some(cluster)))
+    }
+
+    /// Checks that a message is from the node of this name.
+    ///
+    /// # Errors
+    /// [`Refusal::OtherCertificate`]
+    pub(super) fn check_name(&self, name: &str) -> Result<(), Refusal> {
+        let cluster = Some(self.actor.identity().cluster);
+        let is_match =
+            self.certificate.as_ref().is_none_or(|certificate| certificate.identifies(name, cluster));
+        is_match.then_some(()).ok_or_else(|| self.refusal(name))
+    }
+
+    fn unknown_peer_refusal(&self) -> Refusal {
+        let shown = self.certificate.as_ref().map(ToString::to_string).unwrap_or_default();
+        let cluster = self.actor.identity().cluster;
+        let advice = format!(
+            "if that is a member of which the refusing node has not heard yet, list it in that node's --initial-cluster; if \
+             it reuses the name of a removed member, give it a certificate with the URI lograft://{cluster}/NAME"
+        );
+        Refusal::OtherCertificate { name: "a member".to_owned(), certificate: format!("{shown}: {advice}") }
+    }
+
+    fn refusal(&self, name: &str) -> Refusal {
+        let cluster = Some(self.actor.identity().cluster);
+        let shown = self.certificate.as_ref().map(|shown| format!("{shown}{}", shown.advice(name, cluster)));
+        Refusal::OtherCertificate {
+            name: sanitize(name, MAX_NAME_BYTES),
+            certificate: shown.unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, SanType};
+
+    use super::*;
+    use crate::peer::testing::{self, IDENTITY, INCARNATION, PeerClaims};
+    use crate::peer::wire::PROTOCOL;
+
+    /// What somebody proves whose certificate has this name.
+    fn auth(name: SanType, usage: ExtendedKeyUsagePurpose) -> PeerAuth {
+        let mut params = CertificateParams::default();
+        params.subject_alt_names = vec![name];
+        params.extended_key_usages = vec![usage];
+        let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+        let certificate = Some(Arc::new(Certificate::read(certificate.der()).unwrap()));
+        let actor = PeerHandle::new(IDENTITY, INCARNATION).0;
+        actor.set_members(Vec::new());
+        PeerAuth { certificate, actor, registry: None, cached: None }
+    }
+
+    fn dns(name: &str) -> SanType {
+        SanType::DnsName(name.try_into().unwrap())
+    }
+
+    fn uri(cluster: &str) -> SanType {
+        SanType::URI(format!("lograft://{cluster}/n2").try_into().unwrap())
+    }
+
+    #[test]
+    fn a_certificate_is_good_for_one_member_and_a_clients_for_none() {
+        let member = auth(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
+        assert!(member.check_name("n2").is_ok());
+        assert!(member.check_name("n3").is_err());
+        let client = auth(dns("n2"), ExtendedKeyUsagePurpose::ClientAuth);
+        assert!(client.check_name("n2").is_err());
+    }
+
+    #[tokio::test]
+    async fn an_unknown_peer_needs_a_certificate_for_this_cluster() {
+        let server = ExtendedKeyUsagePurpose::ServerAuth;
+        let (here, elsewhere) = (IDENTITY.cluster.to_string(), "1".to_owned());
+        let unknown = NodeId::new(77);
+        for (name, speaks) in [(dns("web1"), false), (uri(&elsewhere), false), (uri(&here), true)] {
+            let mut auth = auth(name.clone(), server.clone());
+            assert_eq!(auth.check(unknown).await.is_ok(), speaks, "{name:?}");
+            assert!(auth.check_member(unknown).await.is_err(), "it forwards nothing: {name:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_listed_peer_is_accepted_if_no_other_member_responds() {
+        // This node is at the first configuration, which had n3. It has yet to reach the one that has n5.
+        let listed = [("n3", Some(0)), ("n4", None), ("n5", Some(9))];
+        for (name, speaks) in [("n3", false), ("n4", true), ("n5", true), ("web1", false)] {
+            let mut auth = auth(dns(name), ExtendedKeyUsagePurpose::ServerAuth);
+            let listed = listed
+                .map(|(name, at)| Listed { name: name.to_owned(), member_at: at.map(LogIndex::new) })
+                .into();
+            let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, listed);
+            auth.registry = Some(Arc::new(registry));
+            assert_eq!(auth.check(NodeId::new(77)).await.is_ok(), speaks, "{name}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_current_node_refuses_a_removed_member_although_no_member_responds() {
+        for is_current in [true, false] {
+            let (node, script) = crate::scripted_node::node(Default::default());
+            if !is_current {
+                script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 1000 });
+            }
+            let mut auth = auth(dns("n4"), ExtendedKeyUsagePurpose::ServerAuth);
+            let registry = Registry::new(
+                Dialer::default(),
+                "n1".to_owned(),
+                INCARNATION,
+                vec![Listed { name: "n4".to_owned(), member_at: None }],
+            );
+            auth.registry = Some(Arc::new(registry.with_node(node)));
+            assert_eq!(auth.check(NodeId::new(77)).await.is_err(), is_current);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unresponsive_member_costs_at_most_one_timeout() {
+        let lagging = testing::peer(PeerClaims {
+            in_handshake: NodeId::new(5),
+            with_votes: NodeId::new(5),
+            protocol: PROTOCOL,
+        })
+        .await;
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let silent = format!("http://{}", silent.local_addr().unwrap());
+        let mut auth = auth(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
+        let members = [(5, lagging.url.clone()), (6, silent)].map(|(id, url)| Member {
+            id: NodeId::new(id),
+            name: format!("n{id}"),
+            peer_urls: vec![url],
+        });
+        auth.actor.set_members(members.into());
+        let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new());
+        auth.registry = Some(Arc::new(registry));
+        assert!(auth.check(NodeId::new(77)).await.is_err());
+        drop(lagging);
+        assert!(auth.check(NodeId::new(77)).await.is_err(), "what was heard then still counts");
+    }
+
+    #[tokio::test]
+    async fn pitfall_88_members_that_lag_refuse_a_new_one_only_as_a_majority() {
+        let claims =
+            PeerClaims { in_handshake: NodeId::new(5), with_votes: NodeId::new(5), protocol: PROTOCOL };
+        let lagging = testing::peer(claims).await;
+        let member = |id: u64, url: &str| Member {
+            id: NodeId::new(id),
+            name: format!("n{id}"),
+            peer_urls: vec![url.to_owned()],
+        };
+        // Nobody listens there.
+        let mut others: Vec<_> = [11, 12, 13].map(|id| member(id, "http://127.0.0.1:1")).into();
+        others.push(member(5, &lagging.url));
+        for (others, speaks) in [(&others[..], true), (&others[3..], false)] {
+            let new = uri(&IDENTITY.cluster.to_string());
+            let mut auth = auth(new, ExtendedKeyUsagePurpose::ServerAuth);
+            auth.actor.set_members(others.to_vec());
+            let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new());
+            auth.registry = Some(Arc::new(registry));
+            let checked = auth.check(NodeId::new(77)).await;
+            assert_eq!(checked.is_ok(), speaks, "one of {} has answered", others.len());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_removal_invalidates_an_earlier_survey() {
+        let registry = Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new());
+        let registry = registry.with_node(crate::scripted_node::node(Default::default()).0);
+        let PeerAuth { certificate, actor, .. } = auth(dns("n2"), ExtendedKeyUsagePurpose::ServerAuth);
+        let certificate = certificate.unwrap();
+        actor.set_members(vec![Member { id: NodeId::new(2), name: "n2".to_owned(), peer_urls: Vec::new() }]);
+        assert!(registry.accepts(&actor, &certificate).await);
+        actor.set_members(Vec::new());
+        assert!(!registry.accepts(&actor, &certificate).await);
+    }
+
+    #[test]
+    fn a_member_that_lags_brings_back_none_that_was_removed() {
+        let reported = |index, name: &str| {
+            let members = [Member { id: NodeId::new(9), name: name.to_owned(), peer_urls: Vec::new() }];
+            (NodeId::new(2), Membership { index: LogIndex::new(index), ..Membership::first(&members) })
+        };
+        let names = names_since(LogIndex::new(7), vec![reported(3, "removed"), reported(9, "new")]);
+        assert_eq!(names, ["new".to_owned()].into());
+    }
+
+    #[test]
+    fn learners_make_no_majority_that_refuses_a_new_member() {
+        let [own, voter, other, learner, second] = [1, 2, 3, 4, 5].map(NodeId::new);
+        let known = Membership { learners: [learner, second].into(), ..Membership::first(&[]) };
+        let asked = [voter, other, learner, second];
+        assert!(!is_majority(own, &asked, &[(learner, known.clone()), (second, known.clone())]));
+        assert!(is_majority(own, &asked, &[(voter, known)]));
+    }
+
+    #[tokio::test]
+    async fn a_removed_member_keeps_no_stream_whatever_id_it_claims() {
+        // Under another id, n2 may have been replaced.
+        for from in [2, 77].map(NodeId::new) {
+            let mut auth = auth(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
+            auth.actor.set_members(vec![Member {
+                id: NodeId::new(2),
+                name: "n2".to_owned(),
+                peer_urls: Vec::new(),
+            }]);
+            assert!(auth.check(from).await.is_ok());
+            auth.actor.set_members(Vec::new());
+            assert!(auth.check(from).await.is_err(), "as {from}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_provisionally_accepted_peer_is_refused_once_the_node_is_current() {
+        let (node, script) = crate::scripted_node::node(Default::default());
+        script.fail_with(lograft_node::RequestError::ReadTimedOut { waited_ms: 1000 });
+        let registry =
+            |node| Registry::new(Dialer::default(), "n1".to_owned(), INCARNATION, Vec::new()).with_node(node);
+        let mut auth = auth(uri(&IDENTITY.cluster.to_string()), ExtendedKeyUsagePurpose::ServerAuth);
+        auth.registry = Some(Arc::new(registry(node)));
+        assert!(auth.check(NodeId::new(77)).await.is_ok());
+        auth.registry = Some(Arc::new(registry(crate::scripted_node::node(Default::default()).0)));
+        let until = auth.cached.as_mut().and_then(|cached| cached.until.as_mut()).expect("it has an end");
+        *until -= UNKNOWN_PEER_AUTH_TTL;
+        assert!(auth.check(NodeId::new(77)).await.is_err());
+    }
+}

@@ -1,0 +1,34 @@
+//! A leader's stream of [pulses](crate::peer::liveness), as its follower serves it.
+
+use lograft_node::Envelope;
+use tonic::{Status, Streaming};
+
+use super::{RaftService, gone};
+use crate::peer::auth::PeerAuth;
+use crate::peer::wire;
+use lograft_actor::Activity;
+use lograft_proto::v1;
+
+/// Registers the stream with the actor, which takes the `activity` of its connection as the sender's sign of life. Then
+/// reads it until it ends or the node stops.
+///
+/// # Errors
+/// The sender is refused, or the node has stopped.
+pub(super) async fn receive(
+    service: RaftService,
+    auth: PeerAuth,
+    activity: Activity,
+    mut stream: Streaming<v1::LivenessRequest>,
+) -> Result<(), Status> {
+    let Some(first) = stream.message().await? else { return Ok(()) };
+    let envelope: Envelope = wire::envelope!(first);
+    service.admit(envelope).await?;
+    service.authenticate_sender(auth, envelope.from).await?;
+    let id = service.actor.liveness_stream_opened(envelope.from, activity).await.map_err(gone)?;
+    let mut stopping = service.stopping.clone();
+    tokio::select! {
+        _ = stopping.wait_for(|stop| *stop) => {}
+        () = async { while let Ok(Some(_)) = stream.message().await {} } => {}
+    }
+    service.actor.stream_ended(id, true).await.map_err(gone)
+}

@@ -1,0 +1,369 @@
+//! A database file that is open for reading.
+//!
+//! Opening checks the frame: the trailer, the last line of every block, the CRC of the whole file as computed from
+//! those of the blocks, and the first block, which holds the header. Every other block is checked when it is read. So
+//! reading all blocks checks every bit of the file, in any order and on any number of threads.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use lograft_os::{Os, ReadFile};
+use lograft_types::ClusterId;
+
+use super::error::SnapshotError;
+use super::format::{
+    BackupStamp, BlockEnd, Defect, MAX_BLOCK_END_BYTES, MAX_HEADER_BYTES, SnapshotHeader, SnapshotId,
+    Trailer, newer_format,
+};
+
+/// The search for the last line begins with this many bytes at the end of the file.
+const TAIL_BYTES: u64 = 4096;
+
+/// A database file whose frame is valid. Clones are the same open file, which can be read even after it was removed.
+#[derive(Debug)]
+pub struct SnapshotFile<O: Os> {
+    path: PathBuf,
+    opened: Arc<OpenFile<O::File>>,
+}
+
+#[derive(Debug)]
+struct OpenFile<F> {
+    file: F,
+    id: SnapshotId,
+    header: SnapshotHeader,
+    /// The length of the header's line.
+    header_bytes: usize,
+    size_bytes: u64,
+    blocks: Vec<Block>,
+    stamp: Option<BackupStamp>,
+}
+
+/// A block of a file.
+#[derive(Clone, Copy, Debug)]
+struct Block {
+    start: u64,
+    /// Where its last line begins.
+    lines_end: u64,
+    end: BlockEnd,
+}
+
+/// The lines of one block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotBlock {
+    /// The lines of the state, each with its newline.
+    pub lines: Vec<u8>,
+    /// How many of them are keys, as the file says.
+    pub keys: u64,
+}
+
+impl<O: Os> SnapshotFile<O> {
+    /// Opens a file and checks its frame. With `cluster`, the file must belong to that cluster.
+    ///
+    /// # Errors
+    /// See [`SnapshotError`].
+    pub fn open(os: &O, path: &Path, cluster: Option<ClusterId>) -> Result<Self, SnapshotError> {
+        Self::open_as(os, path, path, cluster)
+    }
+
+    /// Like [`Self::open`], for a file that has no name of its own: errors call it `path`.
+    ///
+    /// # Errors
+    /// See [`SnapshotError`].
+    pub fn open_as(
+        os: &O,
+        location: &Path,
+        path: &Path,
+        cluster: Option<ClusterId>,
+    ) -> Result<Self, SnapshotError> {
+        let file = os.open(location).map_err(SnapshotError::io("open", path))?;
+        let opened = OpenFile::check(path, file)?;
+        match cluster {
+            Some(expected) if expected != opened.header.cluster => {
+                Err(SnapshotError::Foreign { path: path.to_owned(), found: opened.header.cluster, expected })
+            }
+            Some(_) | None => Ok(Self { path: path.to_owned(), opened: Arc::new(opened) }),
+        }
+    }
+
+    /// Where it is.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// What identifies it.
+    pub fn id(&self) -> SnapshotId {
+        self.opened.id
+    }
+
+    /// What it says about itself.
+    pub fn header(&self) -> &SnapshotHeader {
+        &self.opened.header
+    }
+
+    /// Its size, without the line that a backup has after it.
+    pub fn size_bytes(&self) -> u64 {
+        self.opened.size_bytes
+    }
+
+    /// When and by which version it was taken as a backup; `None` if it does not say so.
+    pub fn stamp(&self) -> Option<&BackupStamp> {
+        self.opened.stamp.as_ref()
+    }
+
+    /// How many blocks it has: at least one.
+    pub fn blocks(&self) -> usize {
+        self.opened.blocks.len()
+    }
+
+    /// Reads a block and checks it. Blocks can be read in any order and by several threads.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is not what was written.
+    ///
+    /// # Panics
+    /// If there is no such block.
+    pub fn read_block(&self, block: usize) -> Result<SnapshotBlock, SnapshotError> {
+        let location = &self.opened.blocks[block];
+        let mut lines = self.frame().read_lines(location)?;
+        if block == 0 {
+            lines.drain(..self.opened.header_bytes);
+        }
+        Ok(SnapshotBlock { lines, keys: location.end.keys })
+    }
+
+    /// Reads and checks all blocks. If it succeeds, every bit of the file is as it was written.
+    ///
+    /// # Errors
+    /// If one cannot be read, or is not what was written.
+    pub fn verify(&self) -> Result<(), SnapshotError> {
+        (0..self.blocks()).try_for_each(|block| self.read_block(block).map(drop))
+    }
+
+    /// Reads up to `max_bytes` raw bytes of the file, to send or copy it: fewer at its end, none past it. They are
+    /// not checked: the receiver checks the whole file.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    pub fn read_bytes(&self, offset: u64, max_bytes: usize) -> Result<Vec<u8>, SnapshotError> {
+        let left = self.size_bytes().saturating_sub(offset);
+        let count = usize::try_from(left).unwrap_or(usize::MAX).min(max_bytes);
+        if count == 0 {
+            return Ok(Vec::new());
+        }
+        self.frame().read(offset, count)
+    }
+
+    /// The bytes of the whole file, in order. The last ones come only if all are as they were written.
+    pub fn into_bytes(self) -> SnapshotBytes<O> {
+        SnapshotBytes { file: self, offset: 0, crc32c: 0 }
+    }
+
+    /// An error that says what is wrong with this file, for the code that parses the lines of the state.
+    pub fn corrupt(&self, reason: impl Into<String>) -> SnapshotError {
+        self.frame().corrupt(reason)
+    }
+
+    /// An error that says what this version does not know in this file, for the same code. The checksums show that it is no
+    /// damage.
+    pub fn newer(&self, reason: impl Into<String>) -> SnapshotError {
+        let needed = self.stamp().map(|stamp| stamp.version.clone());
+        SnapshotError::Newer { path: self.path.clone(), reason: reason.into(), needed }
+    }
+
+    /// The file after it was renamed.
+    pub(super) fn at(self, path: PathBuf) -> Self {
+        Self { path, ..self }
+    }
+
+    fn frame(&self) -> Frame<'_, O::File> {
+        Frame { path: &self.path, file: &self.opened.file }
+    }
+}
+
+/// Reads a whole file for somebody who cannot check it. See [`SnapshotFile::into_bytes`].
+#[derive(Debug)]
+pub struct SnapshotBytes<O: Os> {
+    file: SnapshotFile<O>,
+    offset: u64,
+    /// Of the bytes before the offset.
+    crc32c: u32,
+}
+
+impl<O: Os> SnapshotBytes<O> {
+    /// The next bytes, at most so many; nothing after the last ones.
+    ///
+    /// # Errors
+    /// Any I/O error; and [`SnapshotError::Corrupt`] in place of the last bytes.
+    pub fn next(&mut self, max_bytes: usize) -> Result<Vec<u8>, SnapshotError> {
+        let bytes = self.file.read_bytes(self.offset, max_bytes)?;
+        self.offset += bytes.len() as u64;
+        self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes);
+        if self.offset == self.file.size_bytes() && self.crc32c != self.file.id().whole_file_crc() {
+            return Err(self.file.corrupt("the checksum of the file is wrong"));
+        }
+        Ok(bytes)
+    }
+}
+
+impl<O: Os> Clone for SnapshotFile<O> {
+    fn clone(&self) -> Self {
+        Self { path: self.path.clone(), opened: Arc::clone(&self.opened) }
+    }
+}
+
+impl<F: ReadFile> OpenFile<F> {
+    /// Checks the frame of a file.
+    fn check(path: &Path, file: F) -> Result<Self, SnapshotError> {
+        let frame = Frame { path, file: &file };
+        let size_bytes = file.size_bytes().map_err(SnapshotError::io("read", path))?;
+        let Ends { trailer, trailer_start, stamp, size_bytes } = match frame.read_ends(size_bytes) {
+            Ok(ends) => ends,
+            Err(error) => {
+                // A newer format may end in any way. If the file ends as one of ours, the number is what is damaged, and a
+                // checksum will show that.
+                let count = usize::try_from(size_bytes).unwrap_or(usize::MAX).min(MAX_HEADER_BYTES);
+                let newer = newer_format(&frame.read(0, count)?);
+                return Err(newer.map_or(error, |format| frame.defect(Defect::newer_format_version(format))));
+            }
+        };
+        let blocks = frame.read_block_ends(&trailer, trailer_start)?;
+        // The header is in the first block, so its CRC is known to be right when it is parsed.
+        let first = frame.read_lines(&blocks[0])?;
+        let header_bytes =
+            first.iter().take(MAX_HEADER_BYTES).position(|byte| *byte == b'\n').map(|at| at + 1);
+        let header_bytes = header_bytes.ok_or_else(|| frame.corrupt("it does not begin with a header"))?;
+        let header = SnapshotHeader::decode(&first[..header_bytes]).map_err(|defect| frame.defect(defect))?;
+        if header.keys != trailer.end.keys {
+            let reason = format!("the header says {} keys, the last line {}", header.keys, trailer.end.keys);
+            return Err(frame.corrupt(reason));
+        }
+        let id = SnapshotId { index: header.last.index, crc32c: trailer.crc32c };
+        Ok(Self { file, id, header, header_bytes, size_bytes, blocks, stamp })
+    }
+}
+
+/// The last lines of a file.
+struct Ends {
+    trailer: Trailer,
+    trailer_start: u64,
+    stamp: Option<BackupStamp>,
+    /// Where the trailer ends.
+    size_bytes: u64,
+}
+
+/// Reads the parts of a file.
+struct Frame<'a, F> {
+    path: &'a Path,
+    file: &'a F,
+}
+
+impl<F: ReadFile> Frame<'_, F> {
+    fn read_ends(&self, size_bytes: u64) -> Result<Ends, SnapshotError> {
+        let last = self.read_last_line(size_bytes)?;
+        let stamp = BackupStamp::decode(&last).map_err(|defect| self.defect(defect))?;
+        let (last, size_bytes) = if stamp.is_some() {
+            let size_bytes = size_bytes - last.len() as u64;
+            (self.read_last_line(size_bytes)?, size_bytes)
+        } else {
+            (last, size_bytes)
+        };
+        let (trailer, trailer_start) = self.check_trailer(&last, size_bytes)?;
+        Ok(Ends { trailer, trailer_start, stamp, size_bytes })
+    }
+
+    /// The last line of the first `size_bytes` bytes.
+    fn read_last_line(&self, size_bytes: u64) -> Result<Vec<u8>, SnapshotError> {
+        let mut count = TAIL_BYTES;
+        loop {
+            count = count.min(size_bytes);
+            let tail = self.read(size_bytes - count, usize::try_from(count).unwrap_or(usize::MAX))?;
+            let last = tail.len().saturating_sub(1);
+            match tail[..last].iter().rposition(|byte| *byte == b'\n') {
+                Some(before) => return Ok(tail[before + 1..].to_vec()),
+                None if count == size_bytes => return Err(self.corrupt("it is cut short")),
+                None => count = count.saturating_mul(8),
+            }
+        }
+    }
+
+    /// Decodes the last line, and returns where it begins, too.
+    fn check_trailer(&self, line: &[u8], size_bytes: u64) -> Result<(Trailer, u64), SnapshotError> {
+        let trailer = Trailer::decode(line).map_err(|defect| self.defect(defect))?;
+        let start = size_bytes - line.len() as u64;
+        let blocks = &trailer.end.blocks;
+        let rise = blocks.is_sorted_by(|before, after| before < after);
+        if trailer.end.bytes != start
+            || blocks.first() != Some(&0)
+            || !rise
+            || blocks.last().is_none_or(|last| *last >= start)
+        {
+            return Err(self.corrupt("the last line does not describe the file"));
+        }
+        Ok((trailer, start))
+    }
+
+    /// Reads the last line of every block, and checks them against the last line of the file.
+    fn read_block_ends(&self, trailer: &Trailer, trailer_start: u64) -> Result<Vec<Block>, SnapshotError> {
+        let starts = &trailer.end.blocks;
+        let mut blocks = Vec::with_capacity(starts.len());
+        let (mut crc32c, mut keys) = (0, 0_u64);
+        let ends = starts[1..].iter().copied().chain([trailer_start]);
+        for ((&start, end), number) in starts.iter().zip(ends).zip(0..) {
+            let count = MAX_BLOCK_END_BYTES.min(usize::try_from(end - start).unwrap_or(usize::MAX));
+            let tail = self.read(end - count as u64, count)?;
+            let before = tail[..count - 1].iter().rposition(|byte| *byte == b'\n');
+            let line = before.map_or(&tail[..], |before| &tail[before + 1..]);
+            let block_end = BlockEnd::decode(line).map_err(|defect| self.defect(defect))?;
+            if block_end.block != number {
+                return Err(
+                    self.corrupt(format!("block {} is in the place of block {number}", block_end.block))
+                );
+            }
+            let lines_end = end - line.len() as u64;
+            let lines =
+                usize::try_from(lines_end - start).map_err(|_| self.corrupt("a block is too long"))?;
+            crc32c = crc32c::crc32c_combine(crc32c, block_end.crc32c, lines);
+            crc32c = crc32c::crc32c_append(crc32c, line);
+            keys = keys.saturating_add(block_end.keys);
+            blocks.push(Block { start, lines_end, end: block_end });
+        }
+        if keys != trailer.end.keys {
+            let reason = format!("the blocks say {keys} keys, the last line {}", trailer.end.keys);
+            return Err(self.corrupt(reason));
+        }
+        if trailer.expected_crc(crc32c) != trailer.crc32c {
+            return Err(self.corrupt("the checksum of the file is wrong"));
+        }
+        Ok(blocks)
+    }
+
+    /// Reads the bytes of a block before its last line, and checks their CRC.
+    fn read_lines(&self, block: &Block) -> Result<Vec<u8>, SnapshotError> {
+        let count = usize::try_from(block.lines_end - block.start).unwrap_or(usize::MAX);
+        let lines = self.read(block.start, count)?;
+        if crc32c::crc32c(&lines) != block.end.crc32c {
+            return Err(self.corrupt(format!("the checksum of block {} is wrong", block.end.block)));
+        }
+        Ok(lines)
+    }
+
+    /// Reads bytes that are within the file's size.
+    fn read(&self, offset: u64, count: usize) -> Result<Vec<u8>, SnapshotError> {
+        let mut bytes = vec![0; count];
+        self.file.read_at(offset, &mut bytes).map_err(SnapshotError::io("read", self.path))?;
+        Ok(bytes)
+    }
+
+    fn corrupt(&self, reason: impl Into<String>) -> SnapshotError {
+        SnapshotError::Corrupt { path: self.path.to_owned(), reason: reason.into() }
+    }
+
+    fn defect(&self, defect: Defect) -> SnapshotError {
+        match defect {
+            Defect::Newer(reason) => {
+                SnapshotError::Newer { path: self.path.to_owned(), reason, needed: None }
+            }
+            Defect::Corrupt(reason) => self.corrupt(reason),
+        }
+    }
+}

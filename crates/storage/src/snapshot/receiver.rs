@@ -1,0 +1,180 @@
+//! Takes a database file that another node sends, chunk by chunk, and installs it once it is known to be whole.
+
+use std::path::{Path, PathBuf};
+
+use lograft_os::{Os, Output};
+
+use super::error::{ReceiveError, SnapshotError};
+use super::file::SnapshotFile;
+use super::files::{discard, incoming_path, snapshot_path};
+use super::format::SnapshotId;
+use super::read_back::{CheckLines, ReadBack};
+use super::writer::{Progress, SYNC_BYTES};
+
+/// Receives one database file. If it is dropped before the file is installed, a temporary file stays until
+/// [`super::remove_leftovers`] removes it. [`Self::abort`] removes it at once.
+///
+/// The order of calls: [`Self::begin`], [`Self::chunk`] until [`Self::is_complete`], [`Self::step`] until it is done,
+/// [`Self::install`].
+#[derive(Debug)]
+pub struct SnapshotReceiver<O: Os> {
+    os: O,
+    dir: PathBuf,
+    temporary: PathBuf,
+    id: SnapshotId,
+    size_bytes: u64,
+    next_offset: u64,
+    unsynced_bytes: u64,
+    stage: ReceiverStage<O>,
+}
+
+#[derive(Debug)]
+enum ReceiverStage<O: Os> {
+    Receive(O::Output),
+    ReadBack(ReadBack<O>),
+    /// The file was handed out, or something has failed.
+    Ended,
+}
+
+impl<O: Os> SnapshotReceiver<O> {
+    /// Begins to receive the file with this id and size into `dir`. What an earlier receiver left there is dropped.
+    ///
+    /// # Errors
+    /// [`ReceiveError::NoSpace`] if the disk has less space, and any I/O error.
+    pub fn begin(os: O, dir: &Path, id: SnapshotId, size_bytes: u64) -> Result<Self, ReceiveError> {
+        let temporary = incoming_path(dir);
+        // Remove it durably, so that its space is free.
+        discard(&os, dir, &temporary)?;
+        let free_bytes = os.free_bytes(dir).map_err(SnapshotError::io("examine", dir))?;
+        if size_bytes > free_bytes {
+            return Err(ReceiveError::NoSpace { size_bytes, free_bytes });
+        }
+        let output = os.create(&temporary).map_err(SnapshotError::io("create", &temporary))?;
+        Ok(Self {
+            os,
+            dir: dir.to_owned(),
+            temporary,
+            id,
+            size_bytes,
+            next_offset: 0,
+            unsynced_bytes: 0,
+            stage: ReceiverStage::Receive(output),
+        })
+    }
+
+    /// Which file it receives. Another sender of a file with this id can go on at [`Self::next_offset`].
+    pub const fn id(&self) -> SnapshotId {
+        self.id
+    }
+
+    /// The size that was announced.
+    pub const fn size_bytes(&self) -> u64 {
+        self.size_bytes
+    }
+
+    /// Where the next chunk must begin.
+    pub const fn next_offset(&self) -> u64 {
+        self.next_offset
+    }
+
+    /// Whether all bytes are here.
+    pub const fn is_complete(&self) -> bool {
+        self.next_offset == self.size_bytes
+    }
+
+    /// Takes a chunk, and returns where the next one must begin. A chunk that begins before that place was received
+    /// already, and changes nothing.
+    ///
+    /// # Errors
+    /// See [`ReceiveError`]. After [`ReceiveError::Failed`] the receiver must be given up: [`Self::abort`].
+    ///
+    /// # Panics
+    /// After a failure, or once [`Self::step`] was called.
+    pub fn chunk(&mut self, offset: u64, bytes: &[u8], crc32c: u32) -> Result<u64, ReceiveError> {
+        let (next_offset, size_bytes, length) = (self.next_offset, self.size_bytes, bytes.len() as u64);
+        if crc32c::crc32c(bytes) != crc32c {
+            return Err(ReceiveError::Crc { offset });
+        }
+        if offset.checked_add(length).is_none_or(|end| end > size_bytes) {
+            return Err(ReceiveError::PastSize { offset, bytes: length, size_bytes });
+        }
+        if offset > next_offset {
+            return Err(ReceiveError::OutOfOrder { offset, next_offset });
+        }
+        if offset < next_offset {
+            return Ok(next_offset);
+        }
+        let ReceiverStage::Receive(mut output) = std::mem::replace(&mut self.stage, ReceiverStage::Ended)
+        else {
+            panic!("a receiver that is complete or has failed takes no chunks");
+        };
+        output.append(bytes).map_err(SnapshotError::io("write", &self.temporary))?;
+        self.unsynced_bytes += length;
+        if self.unsynced_bytes >= SYNC_BYTES {
+            output.sync().map_err(SnapshotError::io("sync", &self.temporary))?;
+            self.unsynced_bytes = 0;
+        }
+        self.stage = ReceiverStage::Receive(output);
+        self.next_offset += length;
+        Ok(self.next_offset)
+    }
+
+    /// Once all bytes are here, does the next step of reading the file back from the disk. The file must be whole and
+    /// have the announced id.
+    ///
+    /// # Errors
+    /// If the disk fails, or holds something else. Then the receiver must be given up: [`Self::abort`].
+    ///
+    /// # Panics
+    /// If bytes are missing, and after it was done or has failed.
+    pub fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
+        assert!(self.is_complete(), "all bytes are here");
+        match std::mem::replace(&mut self.stage, ReceiverStage::Ended) {
+            ReceiverStage::Receive(mut output) => {
+                output.sync().map_err(SnapshotError::io("sync", &self.temporary))?;
+                // The caller checks the lines, before it installs the file.
+                let check: CheckLines<O> = Box::new(|_, _| Ok(()));
+                let read_back =
+                    ReadBack::new(self.os.clone(), self.temporary.clone(), self.id, self.size_bytes, check);
+                self.stage = ReceiverStage::ReadBack(read_back);
+                Ok(Progress::More { bytes: 0 })
+            }
+            ReceiverStage::ReadBack(mut read_back) => match read_back.step()? {
+                Progress::More { bytes } => {
+                    self.stage = ReceiverStage::ReadBack(read_back);
+                    Ok(Progress::More { bytes })
+                }
+                Progress::Done(file) => Ok(Progress::Done(file)),
+            },
+            ReceiverStage::Ended => panic!("a receiver that is done or has failed is not driven on"),
+        }
+    }
+
+    /// Gives the file that [`Self::step`] returned its name, durably. The caller must have checked the lines of the
+    /// state.
+    ///
+    /// # Errors
+    /// Any I/O error. The file may or may not have its name then.
+    ///
+    /// # Panics
+    /// If it is another receiver's file.
+    pub fn install(self, file: SnapshotFile<O>) -> Result<SnapshotFile<O>, SnapshotError> {
+        assert_eq!(
+            (file.path(), file.id()),
+            (&*self.temporary, self.id),
+            "the file that this receiver read back"
+        );
+        let path = snapshot_path(&self.dir, self.id.index);
+        self.os.rename(&self.temporary, &path).map_err(SnapshotError::io("rename", &self.temporary))?;
+        self.os.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
+        Ok(file.at(path))
+    }
+
+    /// Gives up, and removes the temporary file, durably.
+    ///
+    /// # Errors
+    /// Any I/O error. Then the next start removes the file.
+    pub fn abort(self) -> Result<(), SnapshotError> {
+        discard(&self.os, &self.dir, &self.temporary)
+    }
+}

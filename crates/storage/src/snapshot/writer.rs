@@ -1,0 +1,188 @@
+//! Writes a database file, one small step at a time.
+//!
+//! The file has a temporary name until every byte of it was read back from the disk. A crash leaves at most that
+//! temporary file, which the next start removes.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use lograft_os::{Os, Output};
+
+use super::encoder::{BLOCK_BYTES, Lines, SnapshotStream};
+use super::error::SnapshotError;
+use super::file::SnapshotFile;
+use super::files::{snapshot_path, temporary_path};
+use super::format::{SnapshotHeader, SnapshotId};
+use super::read_back::{CheckLines, ReadBack};
+
+/// How many bytes are written between two syncs. The log shares the disk, and its flushes wait for everything that
+/// the disk was given before them.
+pub(super) const SYNC_BYTES: u64 = 256 << 10;
+
+/// Writes a database file. If it is dropped before it is done, a temporary file stays until
+/// [`super::remove_leftovers`] removes it. [`Self::abort`] removes it at once.
+pub struct SnapshotWriter<O: Os> {
+    os: O,
+    dir: PathBuf,
+    path: PathBuf,
+    temporary: PathBuf,
+    contents: SnapshotStream,
+    check: Option<CheckLines<O>>,
+    unsynced_bytes: u64,
+    stage: WriterStage<O>,
+}
+
+#[derive(Debug)]
+enum WriterStage<O: Os> {
+    Create,
+    Write(O::Output),
+    /// All bytes are written.
+    Sync(O::Output, SnapshotId),
+    ReadBack(ReadBack<O>),
+    Rename(SnapshotFile<O>),
+    SyncName(SnapshotFile<O>),
+    /// It is done, or has failed.
+    Ended,
+}
+
+/// How far a writer or a receiver is.
+#[derive(Debug)]
+pub enum Progress<O: Os> {
+    /// There is more to do.
+    More {
+        /// The bytes that this step wrote or read, by which the caller sets its pace.
+        bytes: u64,
+    },
+    /// The file is whole. A writer has given it its name, durably; a receiver has not yet.
+    Done(SnapshotFile<O>),
+}
+
+impl<O: Os> fmt::Debug for SnapshotWriter<O> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { path, contents, stage, .. } = self;
+        f.debug_struct("SnapshotWriter")
+            .field("path", path)
+            .field("contents", contents)
+            .field("stage", stage)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<O: Os> SnapshotWriter<O> {
+    /// Makes a writer for the file of this state in `dir`. It touches nothing before the first step, and replaces a
+    /// file of the same index. `check` must accept the lines before the file gets its name.
+    ///
+    /// # Panics
+    /// In a later step, if the number of keys differs from the header's, or if the header is invalid.
+    pub fn new(os: O, dir: &Path, header: SnapshotHeader, lines: Lines, check: CheckLines<O>) -> Self {
+        Self::with_blocks(os, dir, header, lines, check, BLOCK_BYTES)
+    }
+
+    pub(super) fn with_blocks(
+        os: O,
+        dir: &Path,
+        header: SnapshotHeader,
+        lines: Lines,
+        check: CheckLines<O>,
+        block_bytes: u64,
+    ) -> Self {
+        let path = snapshot_path(dir, header.last.index);
+        let temporary = temporary_path(&path);
+        let contents = SnapshotStream::with_blocks(header, lines, block_bytes);
+        Self {
+            os,
+            dir: dir.to_owned(),
+            path,
+            temporary,
+            contents,
+            check: Some(check),
+            unsynced_bytes: 0,
+            stage: WriterStage::Create,
+        }
+    }
+
+    /// How many bytes of the file were written.
+    pub const fn written_bytes(&self) -> u64 {
+        self.contents.bytes()
+    }
+
+    /// Whether all bytes are written, and the next step reads some of them back.
+    pub const fn is_reading_back(&self) -> bool {
+        matches!(self.stage, WriterStage::ReadBack(_))
+    }
+
+    /// Does the next step: writes about 64 KiB, syncs, reads a block back, renames, or syncs the directory.
+    ///
+    /// # Errors
+    /// If the disk fails or is full, or does not hold what was written. Then the writer must be given up:
+    /// [`Self::abort`].
+    ///
+    /// # Panics
+    /// After it was done or has failed.
+    pub fn step(&mut self) -> Result<Progress<O>, SnapshotError> {
+        let io = |action| SnapshotError::io(action, &self.temporary);
+        let more = |bytes| Ok(Progress::More { bytes });
+        match std::mem::replace(&mut self.stage, WriterStage::Ended) {
+            WriterStage::Create => {
+                self.stage = WriterStage::Write(self.os.create(&self.temporary).map_err(io("create"))?);
+                more(0)
+            }
+            WriterStage::Write(mut output) if self.unsynced_bytes >= SYNC_BYTES => {
+                output.sync().map_err(io("sync"))?;
+                self.stage = WriterStage::Write(output);
+                self.unsynced_bytes = 0;
+                more(0)
+            }
+            WriterStage::Write(output) => self.write(output),
+            WriterStage::Sync(mut output, id) => {
+                output.sync().map_err(io("sync"))?;
+                let size_bytes = self.contents.bytes();
+                let check = self.check.take().expect("a file is read back once");
+                let read_back = ReadBack::new(self.os.clone(), self.temporary.clone(), id, size_bytes, check);
+                self.stage = WriterStage::ReadBack(read_back);
+                more(0)
+            }
+            WriterStage::ReadBack(mut read_back) => match read_back.step()? {
+                Progress::More { bytes } => {
+                    self.stage = WriterStage::ReadBack(read_back);
+                    more(bytes)
+                }
+                Progress::Done(file) => {
+                    self.stage = WriterStage::Rename(file);
+                    more(0)
+                }
+            },
+            WriterStage::Rename(file) => {
+                self.os.rename(&self.temporary, &self.path).map_err(io("rename"))?;
+                self.stage = WriterStage::SyncName(file.at(self.path.clone()));
+                more(0)
+            }
+            WriterStage::SyncName(file) => {
+                self.os.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
+                Ok(Progress::Done(file))
+            }
+            WriterStage::Ended => panic!("a writer that is done or has failed is not driven on"),
+        }
+    }
+
+    /// Writes the next lines, or the last ones.
+    fn write(&mut self, mut output: O::Output) -> Result<Progress<O>, SnapshotError> {
+        let mut bytes = Vec::new();
+        let id = self.contents.next(&mut bytes)?;
+        output.append(&bytes).map_err(SnapshotError::io("write", &self.temporary))?;
+        self.unsynced_bytes += bytes.len() as u64;
+        self.stage = match id {
+            None => WriterStage::Write(output),
+            Some(id) => WriterStage::Sync(output, id),
+        };
+        Ok(Progress::More { bytes: bytes.len() as u64 })
+    }
+
+    /// Gives up, and removes the temporary file, durably. A file that already has its name stays.
+    ///
+    /// # Errors
+    /// Any I/O error. Then the next start removes the file.
+    pub fn abort(self) -> Result<(), SnapshotError> {
+        super::files::discard(&self.os, &self.dir, &self.temporary)
+    }
+}

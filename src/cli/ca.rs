@@ -1,0 +1,405 @@
+//! A certificate authority in a directory, for those who have no other.
+//!
+//! The directory holds `ca.crt` and `ca.key`, and `NAME.crt` and `NAME.key` for each certificate. Only their owner can
+//! read the keys (mode 0600).
+//!
+//! Or there is a folder for each node and client, with all that it needs and nothing else ([`Folders`]).
+
+use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::net::IpAddr;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use lograft_net::tls;
+use rcgen::string::Ia5String;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+};
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// How long a certificate is valid before it was made, for clocks that are late.
+const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(60 * 60);
+
+/// The authority's certificate and key.
+const CA: &str = "ca";
+
+/// The folder of the authority for clients.
+const CLIENTS: &str = "clients";
+
+/// Its certificate in the folder of a node.
+const CLIENTS_FILE: &str = "clients.crt";
+
+/// The client for whom [`provide`] makes a certificate.
+pub const ADMIN: &str = "admin";
+
+/// The hosts at which clients on the same machine reach a node.
+const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+
+/// How long an authority is valid if nobody says otherwise, and a certificate.
+pub const VALID_DAYS: (u32, u32) = (3650, 365);
+
+/// Makes what a whole cluster needs: an authority, unless there is one, and new certificates for these nodes and for the
+/// client [`ADMIN`].
+///
+/// # Errors
+/// A file cannot be written or used, or a name cannot be in a certificate.
+pub fn provide<'a>(
+    dir: &Path,
+    nodes: impl IntoIterator<Item = &'a str>,
+    hosts: &[String],
+) -> Result<(), String> {
+    let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
+    // Checked first, so that a refusal leaves all files as they were.
+    let nodes: Vec<_> = nodes.into_iter().collect();
+    if nodes.contains(&ADMIN) {
+        return Err(format!("{ADMIN:?} is the name of the client: choose another name for the node"));
+    }
+    nodes.iter().try_for_each(|node| Pair::at(dir, node).check_replaceable(Kind::Node))?;
+    Pair::at(dir, ADMIN).check_replaceable(Kind::Client)?;
+    let has_ca = CertificateAuthority::files(dir).key.exists();
+    let ca = if has_ca {
+        CertificateAuthority::open(dir)
+    } else {
+        CertificateAuthority::create(dir, ca_validity)
+    }?;
+    for node in nodes {
+        ca.issue_node(node, hosts, others)?;
+    }
+    ca.issue_client(ADMIN, others).map(drop)
+}
+
+/// A directory with a folder for each node and each client: all that it needs, and nothing else. The clients have an authority
+/// of their own, in the folder `clients`.
+pub struct Folders {
+    dir: PathBuf,
+}
+
+impl Folders {
+    /// The folders in this directory; `None`: its certificates are all in one place.
+    pub fn find(dir: &Path) -> Option<Self> {
+        // The key may be in a safe place.
+        CertificateAuthority::files(&dir.join(CLIENTS)).cert.exists().then(|| Self { dir: dir.to_owned() })
+    }
+
+    /// Makes what a whole cluster needs: for these nodes, and for the client [`ADMIN`]. Returns the folders.
+    ///
+    /// # Errors
+    /// As for [`provide`].
+    pub fn provide(dir: &Path, nodes: &[String], hosts: &[String]) -> Result<Vec<PathBuf>, String> {
+        let (ca_validity, others) = (days(VALID_DAYS.0), days(VALID_DAYS.1));
+        for dir in [dir, &dir.join(CLIENTS)] {
+            if !CertificateAuthority::files(dir).key.exists() {
+                CertificateAuthority::create(dir, ca_validity)?;
+            }
+        }
+        let folders = Self { dir: dir.to_owned() };
+        for node in nodes {
+            folders.issue_node(node, hosts, others)?;
+        }
+        folders.issue_client(ADMIN, others)?;
+        let names = nodes.iter().map(String::as_str).chain([ADMIN]);
+        Ok(names.map(|name| dir.join(name)).collect())
+    }
+
+    /// As [`CertificateAuthority::issue_node`].
+    ///
+    /// # Errors
+    /// The name is taken, or as there.
+    pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
+        let folder = self.dir.join(name);
+        let is_client_folder = Pair::at(&folder, name).cert.exists() && !folder.join(CLIENTS_FILE).exists();
+        if is_client_folder || [CLIENTS, ADMIN].contains(&name) {
+            return Err(format!("the folder {name} is for clients: choose another name for the node"));
+        }
+        // Before the folder is made, which takes the name.
+        let ca = CertificateAuthority::open(&self.dir)?;
+        let clients = CertificateAuthority::files(&self.dir.join(CLIENTS)).cert;
+        let folder = self.folder(name, &[(&clients, CLIENTS_FILE)])?;
+        CertificateAuthority { dir: folder, ..ca }.issue_node(name, hosts, valid)
+    }
+
+    /// As [`CertificateAuthority::issue_client`].
+    ///
+    /// # Errors
+    /// The name is taken, or as there.
+    pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
+        if name == CLIENTS || self.dir.join(name).join(CLIENTS_FILE).exists() {
+            return Err(format!("the folder {name} is taken: choose another name for the client"));
+        }
+        let folder = self.folder(name, &[])?;
+        CertificateAuthority { dir: folder, ..CertificateAuthority::open(&self.dir.join(CLIENTS))? }
+            .issue_client(name, valid)
+    }
+
+    /// Makes a folder, with the certificate of the nodes' authority and these.
+    fn folder(&self, name: &str, more: &[(&Path, &str)]) -> Result<PathBuf, String> {
+        let folder = self.dir.join(name);
+        if CertificateAuthority::files(&folder).key.exists() {
+            return Err(format!("the folder {name} holds another CA: choose another name"));
+        }
+        let cannot = |path: &Path, error: io::Error| format!("cannot write {}: {error}", path.display());
+        fs::create_dir_all(&folder).map_err(|error| cannot(&folder, error))?;
+        let nodes = CertificateAuthority::files(&self.dir).cert;
+        for (ca, file) in [(&*nodes, "ca.crt")].iter().chain(more) {
+            let copy = folder.join(file);
+            let text = fs::read_to_string(ca);
+            text.and_then(|text| replace(&copy, &text, 0o644)).map_err(|error| cannot(&copy, error))?;
+        }
+        Ok(folder)
+    }
+}
+
+pub fn days(days: u32) -> Duration {
+    Duration::from_secs(u64::from(days) * 24 * 60 * 60)
+}
+
+/// A certificate authority. See the [module](self).
+#[derive(Debug)]
+pub struct CertificateAuthority {
+    issuer: Issuer<'static, KeyPair>,
+    dir: PathBuf,
+}
+
+/// A certificate and its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Pair {
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+impl Pair {
+    /// Where the certificate of this name and its key are.
+    pub fn at(dir: &Path, name: &str) -> Self {
+        Self { cert: dir.join(format!("{name}.crt")), key: dir.join(format!("{name}.key")) }
+    }
+}
+
+impl CertificateAuthority {
+    /// The authority's own files. The certificate is for everybody who trusts it.
+    pub fn files(dir: &Path) -> Pair {
+        Pair::at(dir, CA)
+    }
+
+    /// Makes a new authority, and the directory.
+    ///
+    /// # Errors
+    /// There is one already, or a file cannot be written.
+    pub fn create(dir: &Path, valid: Duration) -> Result<Self, String> {
+        let pair = Pair::at(dir, CA);
+        if let Some(there) = [&pair.cert, &pair.key].into_iter().find(|path| path.exists()) {
+            return Err(format!(
+                "{} exists, and every certificate of that authority depends on it: give another --dir for a new one",
+                there.display()
+            ));
+        }
+        fs::create_dir_all(dir).map_err(|error| format!("cannot make {}: {error}", dir.display()))?;
+        // Two authorities with one name could not be told apart while one replaces the other.
+        let mut params = params(&format!("Lograft CA {:08x}", rand::random::<u32>()), valid);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = new_key();
+        let cert = params.self_signed(&key).expect("the parameters are sound");
+        pair.write(&cert.pem(), &key)?;
+        Ok(Self { issuer: Issuer::new(params, key), dir: dir.to_owned() })
+    }
+
+    /// Reads the authority of this directory.
+    ///
+    /// # Errors
+    /// A sentence that names the file.
+    pub fn open(dir: &Path) -> Result<Self, String> {
+        let Pair { cert, key } = Pair::at(dir, CA);
+        let read = |path: &Path| {
+            let text = fs::read_to_string(path);
+            text.map_err(|error| match error.kind() {
+                io::ErrorKind::NotFound => {
+                    format!("{} is missing: make an authority with `lograft cert ca`", path.display())
+                }
+                _ => format!("cannot read {}: {error}", path.display()),
+            })
+        };
+        let unfit = |path: &Path, error: rcgen::Error| format!("{}: {error}", path.display());
+        let pem = read(&key)?;
+        tls::check_unencrypted(&key, pem.as_bytes())?;
+        let signing = KeyPair::from_pem(&pem).map_err(|error| unfit(&key, error))?;
+        read(&cert)?;
+        // While an authority replaces another one, the file has the certificates of both.
+        let own = tls::certificates(&cert)?.into_iter().find(|der| {
+            let read = X509Certificate::from_der(der);
+            read.is_ok_and(|(_, read)| read.public_key().raw == signing.subject_public_key_info())
+        });
+        let own = own.ok_or_else(|| {
+            format!(
+                "{} does not belong to a certificate in {}: put both of one authority there",
+                key.display(),
+                cert.display()
+            )
+        })?;
+        let issuer = Issuer::from_ca_cert_der(&own, signing).map_err(|error| unfit(&cert, error))?;
+        Ok(Self { issuer, dir: dir.to_owned() })
+    }
+
+    /// Makes the certificate of a node, for both of its ports and for its links. Clients may reach it at its name, on its
+    /// own machine, and at these hosts. It replaces an earlier one of the same name, and keeps the hosts of that.
+    ///
+    /// # Errors
+    /// The name is not a node's, a host is invalid, or a file cannot be written.
+    pub fn issue_node(&self, name: &str, hosts: &[String], valid: Duration) -> Result<Pair, String> {
+        Pair::at(&self.dir, name).check_replaceable(Kind::Node)?;
+        let mut params = params(&format!("Lograft node {name}"), valid);
+        params.subject_alt_names = vec![dns_name(name)?];
+        for host in LOOPBACK.into_iter().chain(hosts.iter().map(String::as_str)) {
+            let address = host.parse().map(SanType::IpAddress);
+            params.subject_alt_names.push(address.or_else(|_| dns_name(host))?);
+        }
+        for kept in alternative_names(&Pair::at(&self.dir, name).cert)? {
+            if !params.subject_alt_names.contains(&kept) {
+                params.subject_alt_names.push(kept);
+            }
+        }
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.issue(name, params)
+    }
+
+    /// Makes the certificate of a client. It replaces an earlier one of the same name.
+    ///
+    /// # Errors
+    /// The name is not a client's, or a file cannot be written.
+    pub fn issue_client(&self, name: &str, valid: Duration) -> Result<Pair, String> {
+        Pair::at(&self.dir, name).check_replaceable(Kind::Client)?;
+        let mut params = params(name, valid);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        self.issue(name, params)
+    }
+
+    pub fn issue(&self, name: &str, mut params: CertificateParams) -> Result<Pair, String> {
+        if name == CA {
+            return Err(format!("{CA:?} is the name of the authority's own files: choose another name"));
+        }
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = true;
+        let key = new_key();
+        let cert = params.signed_by(&key, &self.issuer).expect("the parameters are sound");
+        let pair = Pair::at(&self.dir, name);
+        pair.write(&cert.pem(), &key)?;
+        Ok(pair)
+    }
+}
+
+/// Whom a certificate is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Ca,
+    Node,
+    Client,
+}
+
+impl Kind {
+    fn read(cert: &Path) -> Result<Self, String> {
+        let chain = tls::certificates(cert)?;
+        let (_, leaf) =
+            X509Certificate::from_der(&chain[0]).map_err(|error| format!("{}: {error}", cert.display()))?;
+        let is_server = match leaf.extended_key_usage() {
+            Ok(Some(usage)) => usage.value.server_auth || usage.value.any,
+            Ok(None) | Err(_) => matches!(leaf.subject_alternative_name(), Ok(Some(_))),
+        };
+        Ok(match (leaf.is_ca(), is_server) {
+            (true, _) => Self::Ca,
+            (false, true) => Self::Node,
+            (false, false) => Self::Client,
+        })
+    }
+
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::Ca => "a CA",
+            Self::Node => "a node",
+            Self::Client => "a client",
+        }
+    }
+}
+
+impl Pair {
+    /// Checks that the files do not exist, or are known to be of this kind.
+    fn check_replaceable(&self, kind: Kind) -> Result<(), String> {
+        let (cert, key) = (self.cert.display(), self.key.display());
+        let why = match self.cert.exists().then(|| Kind::read(&self.cert)) {
+            None if !self.key.exists() => return Ok(()),
+            None => format!("{key} exists without a certificate that shows whose key it is"),
+            Some(Ok(found)) if found == kind => return Ok(()),
+            Some(Ok(found)) => format!("{cert} belongs to {}, not to {}", found.as_str(), kind.as_str()),
+            Some(Err(why)) => why,
+        };
+        Err(format!("{why}; choose another name, or delete the certificate and its key first"))
+    }
+
+    /// Writes both files. A node that reads them in between finds that they do not fit, and reads them again.
+    fn write(&self, cert: &str, key: &KeyPair) -> Result<(), String> {
+        for (path, text, mode) in [(&self.key, &*key.serialize_pem(), 0o600), (&self.cert, cert, 0o644)] {
+            let written = replace(path, text, mode);
+            written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+fn replace(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let temporary = path.with_added_extension("tmp");
+    match fs::remove_file(&temporary) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Ok(()) | Err(_) => {}
+    }
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)
+}
+
+/// The names and addresses of whoever has this certificate; none if there is no such file.
+pub fn alternative_names(cert: &Path) -> Result<Vec<SanType>, String> {
+    if !cert.exists() {
+        return Ok(Vec::new());
+    }
+    let unreadable = |error: &dyn fmt::Display| format!("{}: {error}", cert.display());
+    let ders = tls::certificates(cert)?;
+    let Some(der) = ders.first() else { return Ok(Vec::new()) };
+    let (_, read) = X509Certificate::from_der(der).map_err(|error| unreadable(&error))?;
+    let names = read.subject_alternative_name().map_err(|error| unreadable(&error))?;
+    let names = names.iter().flat_map(|extension| &extension.value.general_names);
+    let text = |text: &str| Ia5String::try_from(text).ok();
+    let names = names.filter_map(|name| match name {
+        GeneralName::DNSName(name) => text(name).map(SanType::DnsName),
+        GeneralName::URI(name) => text(name).map(SanType::URI),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from)).ok().map(SanType::IpAddress)
+        }
+        _ => None,
+    });
+    Ok(names.collect())
+}
+
+fn new_key() -> KeyPair {
+    KeyPair::generate().expect("the system has random numbers")
+}
+
+pub fn params(common_name: &str, valid: Duration) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    let mut subject = DistinguishedName::new();
+    subject.push(DnType::CommonName, common_name);
+    params.distinguished_name = subject;
+    params.not_before = (lograft_os::clock::system_time() - CLOCK_SKEW_ALLOWANCE).into();
+    params.not_after = (lograft_os::clock::system_time() + valid).into();
+    params
+}
+
+fn dns_name(name: &str) -> Result<SanType, String> {
+    let name = Ia5String::try_from(name).map_err(|_| format!("{name:?} is not a host name"))?;
+    Ok(SanType::DnsName(name))
+}

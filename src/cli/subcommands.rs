@@ -1,0 +1,207 @@
+//! The client verbs about the cluster, and what all client verbs share.
+
+use std::fs::File;
+use std::future::Future;
+use std::io::Read;
+use std::path::Path;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use lograft_types::LARGEST_VALUE_BYTES;
+
+use lograft_client::HttpUrl;
+use lograft_client::v1;
+use lograft_client::{Answers, Client, Error};
+use lograft_diagnosis::{Grade, Inquiry, diagnose};
+use lograft_types::file::check_symlinks;
+
+use super::args::{ClientArgs, Format, MoveLeaderArgs, StatusArgs};
+use super::exit::{Code, Failure, cannot_start, print_stderr};
+use super::{output, render};
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let code = match &error {
+            Error::BadConnection(_) => Code::BadConnection,
+            Error::Invalid(_) => Code::InvalidInput,
+            Error::ConditionFailed { .. }
+            | Error::Denied(_)
+            | Error::Failed(_)
+            | Error::UnknownOutcome(_) => Code::Error,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+/// Waits for as long as the user said; for ever if they said nothing.
+pub async fn sleep_or_pend(max_wait: Option<Duration>) {
+    match max_wait {
+        Some(max_wait) => tokio::time::sleep(max_wait).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Makes another member lead.
+pub fn move_leader(args: &MoveLeaderArgs) -> Result<(), Failure> {
+    let client = client(&args.client)?;
+    let moved = run(
+        async { Ok(client.transfer_leadership(args.to.clone()).await?) },
+        "interrupted: leadership may still move",
+    )?;
+    output::print(&render::moved(args.client.write_out, moved))
+}
+
+/// Shows the status of every endpoint.
+pub fn status(args: &StatusArgs) -> Result<(), Failure> {
+    let answers = query_each(args, async |client| client.statuses().await)?;
+    output::print(&render::status(args.client.write_out, &answers))?;
+    // The document has the warnings.
+    let min_grade = if args.client.write_out == Format::Json { Grade::Wrong } else { Grade::Warning };
+    let findings = diagnose(&Inquiry::named(&for_diagnosis(&answers)));
+    findings
+        .iter()
+        .filter(|finding| finding.grade >= min_grade)
+        .for_each(|finding| print_stderr(&finding.text));
+    verdict(&answers).map_err(|code| Failure::new(code, ""))?;
+    let header = |answer: &v1::StatusResponse| answer.header.as_ref().map_or(0, |header| header.cluster_id);
+    // The findings have said it.
+    check_same_cluster(&answers, header).map_err(|failure| Failure::new(failure.code, ""))
+}
+
+/// Shows whether every endpoint serves linearizable reads and accepts writes.
+pub fn health(args: &StatusArgs) -> Result<(), Failure> {
+    let answers = query_each(args, async |client| client.healths().await)?;
+    output::print(&render::health(args.client.write_out, &answers))?;
+    let failed = answers.iter().filter(|(_, answer)| answer.is_err()).count();
+    verdict(&answers).map_err(|code| {
+        Failure::new(code, format!("{failed} of {} endpoints are unhealthy", answers.len()))
+    })?;
+    check_same_cluster(&answers, |answer| answer.header.as_ref().map_or(0, |header| header.cluster_id))
+}
+
+/// Converts the client's errors to those that the diagnosis distinguishes.
+pub fn for_diagnosis<A: Clone>(answers: &Answers<A>) -> Vec<(String, Result<A, lograft_diagnosis::Error>)> {
+    let convert = |error| match error {
+        Error::BadConnection(why) => lograft_diagnosis::Error::BadConnection(why),
+        Error::Denied(why) => lograft_diagnosis::Error::Denied(why.message),
+        Error::Invalid(_) | Error::ConditionFailed { .. } | Error::Failed(_) | Error::UnknownOutcome(_) => {
+            lograft_diagnosis::Error::Failed(error.to_string())
+        }
+    };
+    answers.iter().cloned().map(|(at, answer)| (at, answer.map_err(convert))).collect()
+}
+
+/// Checks that all endpoints that answered are of the same cluster. `cluster`: 0 if an answer does not say it.
+fn check_same_cluster<A>(answers: &Answers<A>, cluster: impl Fn(&A) -> u64) -> Result<(), Failure> {
+    let known = answers.iter().filter_map(|(at, answer)| Some((at, cluster(answer.as_ref().ok()?))));
+    let known: Vec<_> = known.filter(|(_, cluster)| *cluster != 0).collect();
+    let Some((first, its)) = known.first() else { return Ok(()) };
+    let Some((other, another)) = known.iter().find(|(_, cluster)| cluster != its) else { return Ok(()) };
+    let why =
+        format!("{first} is of cluster {its}, and {other} of cluster {another}: name endpoints of one only");
+    Err(Failure::new(Code::Error, why))
+}
+
+/// Asks each endpoint that was given, or each member of their cluster.
+pub fn query_each<A>(
+    args: &StatusArgs,
+    ask: impl AsyncFn(&Client) -> Answers<A>,
+) -> Result<Answers<A>, Failure> {
+    let given = client(&args.client)?;
+    run(
+        async {
+            if !args.cluster {
+                return Ok(ask(&given).await);
+            }
+            let members = given.status().await?.members;
+            let endpoints: Vec<String> = members.iter().filter_map(client_endpoint).collect();
+            let mut answers = ask(&connect_to(endpoints, &args.client)?).await;
+            for member in members.iter().filter(|member| client_endpoint(member).is_none()) {
+                let why = format!(
+                    "{}: where it listens for clients is not known to the node that was asked",
+                    member.name
+                );
+                answers.push((member.name.clone(), Err(Error::BadConnection(why))));
+            }
+            Ok(answers)
+        },
+        "interrupted",
+    )
+}
+
+/// Where clients reach a member, if that is known.
+pub fn client_endpoint(member: &v1::Member) -> Option<String> {
+    Some(HttpUrl::parse_endpoint(member.client_urls.first()?).ok()?.endpoint())
+}
+
+/// The exit code if an endpoint failed.
+fn verdict<A>(answers: &[(String, Result<A, Error>)]) -> Result<(), Code> {
+    let failed: Vec<&Error> = answers.iter().filter_map(|(_, answer)| answer.as_ref().err()).collect();
+    let unreachable = |error: &&Error| matches!(error, Error::BadConnection(_));
+    match failed.len() {
+        0 => Ok(()),
+        all if all == answers.len() && failed.iter().all(unreachable) => Err(Code::BadConnection),
+        _ => Err(Code::Interrupted),
+    }
+}
+
+pub const INTERRUPTED_WRITE: &str =
+    "interrupted: outcome unknown: the write may or may not have been applied, or still be";
+
+pub fn client(args: &ClientArgs) -> Result<Client, Failure> {
+    connect_to(args.endpoints.urls().iter().map(HttpUrl::endpoint).collect(), args)
+}
+
+pub fn connect_to(endpoints: Vec<String>, args: &ClientArgs) -> Result<Client, Failure> {
+    Ok(Client::new(&args.options(endpoints)?)?.with_retry_logger(print_stderr))
+}
+
+/// Runs a command until it is done or somebody presses Ctrl-C.
+pub fn run<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+    interrupted: &'static str,
+) -> Result<T, Failure> {
+    run_to_completion(async {
+        tokio::select! {
+            result = work => result,
+            Ok(()) = tokio::signal::ctrl_c() => Err(Failure::new(Code::Interrupted, interrupted)),
+        }
+    })
+}
+
+/// Runs a command that handles Ctrl-C itself.
+pub fn run_to_completion<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let mut result = None;
+    block_on(pin!(async { result = Some(work.await) }))?;
+    result.expect("the work is done")
+}
+
+/// Waits until the work is done.
+fn block_on(work: Pin<&mut dyn Future<Output = ()>>) -> Result<(), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
+    runtime.block_on(work);
+    // Do not wait for tasks that still run.
+    runtime.shutdown_background();
+    Ok(())
+}
+
+/// All of a file, byte for byte; `None` or "-": all of stdin.
+pub fn input(file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    let file = file.filter(|file| file.as_os_str() != "-");
+    let name = file.map_or_else(|| "stdin".to_owned(), |file| file.display().to_string());
+    let invalid = |why: String| Failure::new(Code::InvalidInput, why);
+    let unreadable = |error: std::io::Error| invalid(format!("cannot read {name}: {error}"));
+    let reader: Box<dyn Read> = match file {
+        Some(file) => Box::new(check_symlinks(file).and_then(|()| File::open(file)).map_err(unreadable)?),
+        None => Box::new(std::io::stdin().lock()),
+    };
+    let mut bytes = Vec::new();
+    reader.take(MAX_INPUT_BYTES + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > MAX_INPUT_BYTES {
+        return Err(invalid(format!("{name} has more than {MAX_INPUT_BYTES} bytes: no server accepts that")));
+    }
+    Ok(bytes)
+}
+
+/// The largest value that a server can be configured to take.
+const MAX_INPUT_BYTES: u64 = LARGEST_VALUE_BYTES as u64;

@@ -1,0 +1,396 @@
+//! Workload: an operator gives and takes a user's rights and tokens, while that user and strangers try everything at all nodes.
+//!
+//! Nobody is served beyond their rights: neither by a node that has just started, nor by one that lags or was away when rights
+//! were enabled. What a response reflects is told by its revision.
+
+mod actions;
+mod forbidden;
+
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join3;
+use lograft::client::v1::change_auth_request::Change;
+use lograft::client::{Client, Error, Options, token, v1};
+use lograft_fuzzing::chance::Chance;
+use tokio::time::timeout;
+
+use crate::cluster::Cluster;
+use crate::faults::Fault;
+use crate::keys::model::Answer;
+use crate::keys::requests::Generator;
+use crate::keys::transport::send_http;
+use crate::{
+    Verdict, Violation, get_request, locked, read_all, require, retry, revision_of, set_request, sleep_ms,
+};
+use actions::{Action, Caller, OPERATORS_LEASE};
+
+/// How long faults strike.
+const FAULTS: Duration = Duration::from_secs(20);
+/// A key of the user, one that they may only write, and one that is not theirs.
+const OWN: &str = "app/key";
+const INBOX: &str = "inbox/key";
+const SECRET: &str = "secret";
+/// The prefix of the user's random requests.
+const OWN_PREFIX: &str = "app/k/";
+/// The roles of the user.
+const ROLES: [&str; 3] = ["app", "inbox", "docs"];
+
+/// What everybody has seen.
+#[derive(Debug, Default)]
+struct Seen {
+    /// The user had no right at these revisions.
+    denied: Vec<Range<u64>>,
+    /// The user has had no token since this revision.
+    revoked_since: Option<u64>,
+    /// The revisions that the user was served at, and with what.
+    served: Vec<(u64, String)>,
+    /// The keys of the user's writes that were called not applied.
+    not_applied: Vec<String>,
+    /// How often somebody tried what is never allowed.
+    attempts: u64,
+    has_ended: bool,
+}
+
+type Shared = Arc<Mutex<Seen>>;
+
+/// Sends a change until it is made. Returns whether an earlier attempt may still be on its way.
+async fn change(operator: &Client, change: Change) -> bool {
+    let mut may_follow = false;
+    loop {
+        match operator.change_auth(change.clone()).await {
+            Ok(_) => return may_follow,
+            // An earlier attempt has removed it.
+            Err(Error::Failed(_))
+                if let Change::RemoveToken(token) = &change
+                    && is_removed(operator, token).await =>
+            {
+                return may_follow;
+            }
+            Err(error) => may_follow |= matches!(error, Error::UnknownOutcome(_)),
+        }
+        sleep_ms(100).await;
+    }
+}
+
+async fn is_removed(operator: &Client, token: &v1::Token) -> bool {
+    retry(|| operator.show_auth()).await.tokens.iter().all(|known| known.sha256 != token.sha256)
+}
+
+/// Changes of rights take no revision, so something is written between two of them. Returns its revision.
+async fn mark(operator: &Client) -> u64 {
+    revision_of(retry(|| operator.set(set_request(OWN, "mark"))).await.header)
+}
+
+fn role(name: &str, prefix: &str, permissions: &str) -> Change {
+    let (read, write) = (permissions.contains('r'), permissions.contains('w'));
+    let keys = vec![v1::KeyPermission { prefix: prefix.to_owned(), read, write, ..Default::default() }];
+    Change::SetRole(v1::Role {
+        name: name.to_owned(),
+        keys,
+        operator: prefix.is_empty(),
+        ..Default::default()
+    })
+}
+
+fn user(name: &str, roles: &[&str]) -> Change {
+    let roles = roles.iter().map(|role| (*role).to_owned()).collect();
+    Change::SetUser(v1::User { name: name.to_owned(), roles, ..Default::default() })
+}
+
+fn token_of(user: &str, token: &str) -> v1::Token {
+    let sha256 = token::digest(token).expect("it is a token");
+    v1::Token { user: user.to_owned(), sha256, ..Default::default() }
+}
+
+/// Enables the rights. Returns a revision from which on they are checked.
+async fn enable(operator: Client, [operators, users, expired]: [String; 3]) -> u64 {
+    for first in [
+        role("all", "", "rw"),
+        role("app", "app/", "rw"),
+        role("inbox", "inbox/", "w"),
+        role("docs", "docs/", "r"),
+        user("operator", &["all"]),
+        user("user", &ROLES),
+        Change::AddToken(v1::Token { expires_in_s: 1, ..token_of("operator", &expired) }),
+        Change::AddToken(token_of("operator", &operators)),
+        Change::AddToken(token_of("user", &users)),
+        Change::Enabled(true),
+    ] {
+        change(&operator, first).await;
+    }
+    let guarded_from = mark(&operator).await;
+    crate::grant(operator.clone(), OPERATORS_LEASE).await;
+    for key in [INBOX, SECRET] {
+        retry(|| operator.set(set_request(key, "secret"))).await;
+    }
+    // Until the token has expired by every clock.
+    sleep_ms(2_100).await;
+    guarded_from
+}
+
+/// Takes the user's rights or their token, and gives them back.
+async fn operate(operator: Client, own: v1::Token, seen: Shared, mut chance: Chance) {
+    while !locked(&seen).has_ended {
+        sleep_ms(chance.below(1_500)).await;
+        let (taken, given) = match chance.below(3) {
+            0 => (user("user", &[]), user("user", &ROLES)),
+            1 => (role("app", "other/", "rw"), role("app", "app/", "rw")),
+            _ => (Change::RemoveToken(own.clone()), Change::AddToken(own.clone())),
+        };
+        let revokes = matches!(taken, Change::RemoveToken(_));
+        change(&operator, taken).await;
+        let from = mark(&operator).await;
+        locked(&seen).revoked_since = revokes.then_some(from);
+        sleep_ms(chance.below(1_000)).await;
+        let until = mark(&operator).await;
+        locked(&seen).denied.push(from..until);
+        locked(&seen).revoked_since = None;
+        if change(&operator, given).await {
+            // From now on, nobody knows when the right comes back.
+            return;
+        }
+    }
+}
+
+/// Does what the user may do while they have their rights.
+async fn use_permissions(caller: Caller, seen: Shared, mut chance: Chance) {
+    let mut requests = Generator::new(chance.seed(), OWN_PREFIX, 0);
+    while !locked(&seen).has_ended {
+        let operation = if chance.percent(50) { requests.write() } else { requests.read() }.with_fence(None);
+        // An empty range needs no permission, and a transaction without comparisons may have nothing else.
+        if !matches!(&operation.op, v1::op::Op::Txn(txn) if txn.compare.is_empty())
+            && !requests.misses_all_keys(&operation.op)
+            && let Ok(Answer::Done(revision, _)) = caller.transport(&mut chance).send(&operation, "").await
+        {
+            locked(&seen).served.push((revision, format!("{operation:?}")));
+        }
+        let action = chance.pick(&Action::ON_KEYS);
+        if let Some(revision) = caller.perform(action, OWN, chance.percent(50)).await {
+            locked(&seen).served.push((revision, format!("{action:?}")));
+        }
+        let key = format!("app/{:x}", chance.seed());
+        if caller
+            .client
+            .set(set_request(&key, ""))
+            .await
+            .is_err_and(|error| !matches!(error, Error::UnknownOutcome(_)))
+        {
+            locked(&seen).not_applied.push(key);
+        }
+        sleep_ms(chance.below(100)).await;
+    }
+}
+
+/// Keeps a lease of the user alive at one node. That fails without a token, whatever the node has heard of it.
+async fn keep_alive(client: Client, seen: Shared, verdict: Verdict) {
+    let lease = retry(|| client.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
+    loop {
+        let revoked = locked(&seen).revoked_since;
+        let is_kept = client.keep_alive(lease).await.is_ok_and(|kept| kept.ttl_ms > 0);
+        if is_kept && revoked.is_some() && revoked == locked(&seen).revoked_since {
+            verdict.violate("a lease was kept alive with a token that was revoked before".to_owned());
+        }
+        sleep_ms(100).await;
+    }
+}
+
+/// Sends the same write again and again. Once it was applied, no refusal by the rights may say that it was not.
+async fn repeat(caller: Caller, verdict: Verdict, seed: u64) {
+    let mut requests = Generator::new(seed, OWN_PREFIX, 0);
+    let (mut write, mut was_applied) = (None, false);
+    loop {
+        let (operation, id) = match write.take() {
+            Some(applied) if was_applied => write.insert(applied),
+            _ => write.insert((requests.write().with_fence(None), format!("{:x}", requests.chance.seed()))),
+        };
+        if let Some(response) = send_http(&caller.endpoint, caller.token.as_deref(), operation, id).await {
+            if was_applied && matches!(response.status, 401 | 403) && response.is_not_applied() {
+                verdict.violate("a write that was applied is called not applied".to_owned());
+            }
+            was_applied |= response.status == 200;
+        }
+        sleep_ms(400).await;
+    }
+}
+
+/// Keeps a watch open for as long as the nodes let it.
+async fn watch(client: Client, seen: Shared) {
+    loop {
+        let mut watch = client.watch(v1::WatchRequest { key: OWN.to_owned(), ..Default::default() });
+        while let Ok(Ok(response)) = timeout(Duration::from_secs(3), watch.next()).await {
+            // Its header may be newer than its changes. The right has to be there for one of the two.
+            let changed = response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).max();
+            let reported = changed.filter(|changed| *changed == revision_of(response.header));
+            locked(&seen).served.extend(reported.map(|revision| (revision, "Watch".to_owned())));
+        }
+        sleep_ms(100).await;
+    }
+}
+
+/// Tries what is never allowed, as any of these callers.
+async fn intrude(
+    callers: Vec<Caller>,
+    guarded_from: u64,
+    seen: Shared,
+    verdict: Verdict,
+    mut chance: Chance,
+) {
+    while !locked(&seen).has_ended {
+        let caller = &callers[chance.index(callers.len())];
+        let action = if chance.percent(60) {
+            chance.pick(&Action::ON_KEYS)
+        } else {
+            chance.pick(&Action::OPERATOR_ONLY)
+        };
+        let key = if action.reads_values() && chance.percent(50) { INBOX } else { SECRET };
+        let is_stale = chance.percent(50);
+        // A node that has not heard of the rights tells everybody what is older than they are.
+        if let Some(revision) = caller.perform(action, key, is_stale).await
+            && (revision >= guarded_from || !action.may_be_stale(is_stale))
+        {
+            verdict
+                .violate(format!("{} was served: {action:?} of {key} at revision {revision}", caller.name));
+        }
+        if let Err(violation) = forbidden::attempt(caller, guarded_from, &mut chance).await {
+            verdict.violate(violation.0);
+        }
+        locked(&seen).attempts += 2;
+        sleep_ms(chance.below(60)).await;
+    }
+}
+
+/// Revokes a token while a node is cut off, and uses it there just before that node catches up.
+fn revoke_behind_a_node(
+    cluster: &mut Cluster,
+    operators: &str,
+    chance: &mut Chance,
+) -> Result<(), Violation> {
+    let leader = cluster.until("somebody leads", Cluster::leader)?;
+    let (node, token) = ((leader + 1) % 3, token::new());
+    let [operator, client] = [(leader, operators), (node, &token)].map(|(node, token)| {
+        Client::new(&Options { token: Some(token.to_owned()), ..cluster.options(&[node]) })
+            .expect("the endpoints are valid")
+    });
+    let (admin, user, given) = (operator.clone(), client.clone(), token_of("user", &token));
+    let (may_follow, lease) = cluster.wait("a new token is served", async move {
+        let may_follow = change(&admin, Change::AddToken(given)).await;
+        let lease =
+            retry(|| user.grant(v1::GrantRequest { ttl_ms: 3_600_000, ..Default::default() })).await.id;
+        retry(|| user.keep_alive(lease)).await;
+        (may_follow, lease)
+    })?;
+    cluster.cut_off(node);
+    cluster.wait("it is revoked", async move {
+        change(&operator, Change::RemoveToken(token_of("user", &token))).await
+    })?;
+    let tries = cluster.spawn(async move {
+        let (get, set, kept) =
+            join3(client.get(get_request(OWN)), client.set(set_request(OWN, "")), client.keep_alive(lease))
+                .await;
+        [get.is_ok(), set.is_ok(), kept.is_ok_and(|kept| kept.ttl_ms > 0)]
+    });
+    cluster.run_for(Duration::from_millis(chance.below(100)))?;
+    cluster.repair();
+    let served = cluster.join("the node answers", vec![tries])?.concat();
+    require!(may_follow || !served.contains(&true), "a revoked token reads, writes, keeps alive: {served:?}");
+    Ok(())
+}
+
+/// Plays a seed. Returns how many responses were judged.
+///
+/// # Errors
+/// What must never happen, happened.
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    let mut nodes = cluster.found(3);
+    cluster.calm()?;
+    let seen = Shared::default();
+    let [operators, users, expired, unknown] = [(); 4].map(|()| token::new());
+    let caller = |cluster: &Cluster, nodes: &[usize], name, token: Option<&String>| {
+        let client = Client::new(&Options { token: token.cloned(), ..cluster.options(nodes) })
+            .expect("the endpoints are valid");
+        Caller { name, client, endpoint: cluster.endpoint(nodes[0]), token: token.cloned() }
+    };
+    // One node may miss that rights are enabled.
+    let absence = chance.pick(&[None, Some(Fault::Kill), Some(Fault::Partition)]);
+    match absence.filter(|fault| cluster.faults.strikes(*fault, "n3")) {
+        Some(Fault::Kill) => cluster.kill(2, true),
+        Some(_) => cluster.cut_off(2),
+        None => {}
+    }
+    let operator = caller(cluster, &nodes, "the operator", Some(&operators)).client;
+    let tokens = [&operators, &users, &expired].map(String::clone);
+    let guarded_from = cluster.wait("rights are checked", enable(operator.clone(), tokens))?;
+    cluster.recover();
+    let operating = cluster.spawn(operate(
+        operator.clone(),
+        token_of("user", &users),
+        Arc::clone(&seen),
+        Chance::new(chance.seed(), 0),
+    ));
+    for node in cluster.all() {
+        let intruders = [
+            ("the user", Some(&users)),
+            ("an expired token", Some(&expired)),
+            ("an unknown token", Some(&unknown)),
+            ("nobody", None),
+        ];
+        let intruders = intruders.map(|(name, token)| caller(cluster, &[node], name, token)).into();
+        cluster.spawn(intrude(
+            intruders,
+            guarded_from,
+            Arc::clone(&seen),
+            cluster.verdict.clone(),
+            Chance::new(chance.seed(), 0),
+        ));
+        let here = caller(cluster, &[node], "the user", Some(&users));
+        cluster.spawn(keep_alive(here.client.clone(), Arc::clone(&seen), cluster.verdict.clone()));
+        cluster.spawn(repeat(here, cluster.verdict.clone(), chance.seed()));
+        nodes.rotate_left(1);
+        let user = caller(cluster, &nodes, "the user", Some(&users));
+        cluster.spawn(watch(user.client.clone(), Arc::clone(&seen)));
+        cluster.spawn(use_permissions(user, Arc::clone(&seen), Chance::new(chance.seed(), 0)));
+    }
+    cluster.disturb(FAULTS, chance)?;
+    cluster.recover();
+    locked(&seen).has_ended = true;
+    cluster.join("the operator has given everything back", vec![operating])?;
+    for node in nodes {
+        let operator = caller(cluster, &[node], "the operator", Some(&operators)).client;
+        let secret = cluster
+            .wait("the operator is served", async move { retry(|| operator.get(get_request(SECRET))).await })?
+            .kv;
+        require!(
+            secret.as_ref().is_some_and(|kv| kv.value == "secret"),
+            "somebody has changed the secret: {secret:?}"
+        );
+    }
+    let (admin, client) = (operator.clone(), caller(cluster, &[0], "the user", Some(&users)).client);
+    cluster.wait("the user is served again", async move {
+        // A change that was sent twice may have taken a right once more.
+        while client.get(get_request(OWN)).await.is_err() {
+            for given in [
+                role("app", "app/", "rw"),
+                user("user", &["app"]),
+                Change::AddToken(token_of("user", &users)),
+            ] {
+                change(&admin, given).await;
+            }
+        }
+    })?;
+    revoke_behind_a_node(cluster, &operators, chance)?;
+    let found = cluster.wait("the user's keys are read", read_all(operator, "app/"))?;
+    let seen = locked(&seen);
+    let applied = seen.not_applied.iter().find(|key| found.contains_key(*key));
+    require!(applied.is_none(), "a write was called not applied, and is there: {applied:?}");
+    let written = found.values().filter(|kv| kv.key != OWN).map(|kv| (kv.mod_revision, "Set".to_owned()));
+    for (revision, action) in seen.served.iter().cloned().chain(written) {
+        let denied = seen.denied.iter().find(|denied| denied.contains(&revision));
+        require!(
+            denied.is_none(),
+            "{action} was served at revision {revision}, without a right at {denied:?}"
+        );
+    }
+    Ok((seen.served.len() + found.len()) as u64 + seen.attempts)
+}

@@ -1,0 +1,296 @@
+//! Workload: clusters are founded, grow from one node, lose disks and power, move, are upgraded, and are restored.
+//!
+//! Operators do what the documentation says: a node that has lost its disk is started with the flags that it always had, and
+//! replaced once it says that this is needed. They also make the mistakes that it forgives. No more disks are lost than a
+//! cluster may lose. Then no acknowledged write may be gone, and a restored cluster has what its backup had.
+
+pub(crate) mod ledger;
+mod operations;
+mod restore;
+
+use std::time::Duration;
+
+use lograft::client::v1;
+use lograft::client::v1::member_change::Change;
+use lograft_fuzzing::chance::Chance;
+use lograft_node::Status;
+
+use crate::cluster::{Cluster, End};
+use crate::faults::{Fault, START_CHANGES};
+use crate::{RECOVERY, Violation, require, sleep_ms};
+use ledger::Ledger;
+
+/// How many clients write.
+const WRITERS: u64 = 2;
+
+/// A run.
+struct Lifecycle<'a> {
+    cluster: &'a mut Cluster,
+    chance: &'a mut Chance,
+    ledger: Ledger,
+    /// The node whose disk was lost, until the new one has its vote.
+    without_disk: Option<usize>,
+}
+
+/// Plays a seed. Returns how many responses were judged.
+///
+/// # Errors
+/// What must never happen, happened.
+pub fn run(cluster: &mut Cluster, chance: &mut Chance) -> Result<u64, Violation> {
+    let initial_members = chance.pick(&[1, 3, 3, 3, 5]);
+    let is_upgraded = chance.percent(30);
+    let nodes: Vec<usize> = (0..initial_members).map(|_| cluster.add_node()).collect();
+    if initial_members > 1 {
+        cluster.list_members(&nodes);
+    }
+    for node in nodes {
+        cut_first_start(cluster, node, chance);
+        cluster.start_after(node, Duration::from_millis(chance.below(1_500)));
+    }
+    let mut lifecycle = Lifecycle { cluster, chance, ledger: Ledger::default(), without_disk: None };
+    lifecycle.ledger.start_writers(lifecycle.cluster, WRITERS, lifecycle.chance);
+    lifecycle.disturb(Duration::from_secs(4), 500)?;
+    if initial_members == 1 {
+        lifecycle.grow(false)?;
+        lifecycle.grow(false)?;
+    }
+    if is_upgraded {
+        lifecycle.upgrade()?;
+    }
+    if initial_members == 1 {
+        lifecycle.lose_the_first_disk()?;
+    }
+    lifecycle.disturb(Duration::from_secs(8), 2_000)?;
+    match lifecycle.chance.below(5) {
+        0 => lifecycle.add_and_remove_member()?,
+        1 => lifecycle.put_back_a_copy()?,
+        2 if initial_members > 1 => lifecycle.start_without_mount()?,
+        _ => lifecycle.change_addresses()?,
+    }
+    lifecycle.recover()?;
+    if lifecycle.chance.percent(50) {
+        lifecycle.restore()?;
+        lifecycle.disturb(Duration::from_secs(3), 1_000)?;
+        lifecycle.recover()?;
+    }
+    Ok(lifecycle.ledger.settle(lifecycle.cluster)?.len() as u64)
+}
+
+/// Now and then, power fails while a node makes its directory.
+fn cut_first_start(cluster: &mut Cluster, node: usize, chance: &mut Chance) {
+    let changes = chance.below(START_CHANGES);
+    if chance.percent(30) && cluster.faults.is_chosen(Fault::CutStart, &cluster.nodes[node].name) {
+        cluster.cut_power_after(node, changes);
+    }
+}
+
+impl Lifecycle<'_> {
+    fn all(&self) -> Vec<usize> {
+        self.cluster.all()
+    }
+
+    /// Has these nodes make a change of the members, however many attempts that takes. A fault may strike in the middle.
+    fn change(&mut self, through: &[usize], change: Change) -> Result<(), Violation> {
+        let (client, what) = (self.cluster.client(through), format!("{change:?} is made"));
+        let change = v1::MemberChange { change: Some(change) };
+        let changed = self.cluster.spawn(async move {
+            // The response to an earlier removal may have been lost.
+            while let Err(error) = client.member_change(vec![change.clone()]).await
+                && !error.to_string().contains("is no member")
+            {
+                tracing::info!(%error, "the members are not changed");
+                sleep_ms(100).await;
+            }
+        });
+        // A change takes about as long.
+        self.cluster.run_for(Duration::from_millis(self.chance.below(30)))?;
+        if self.chance.percent(50) {
+            self.cluster.strike(self.chance);
+        }
+        self.cluster.until(&what, |_| changed.take())
+    }
+
+    /// Faults strike for a while, with pauses of at most so many milliseconds.
+    fn disturb(&mut self, duration: Duration, pause_ms: u64) -> Result<(), Violation> {
+        let until = self.cluster.simulation.now() + duration;
+        while self.cluster.simulation.now() < until {
+            let pause = Duration::from_millis(self.chance.below(pause_ms));
+            self.cluster.run_for(pause)?;
+            self.strike();
+            self.replace_if_needed()?;
+        }
+        self.cluster.repair();
+        Ok(())
+    }
+
+    fn strike(&mut self) {
+        if self.chance.percent(80) {
+            return self.cluster.strike(self.chance);
+        }
+        let node = self.chance.index(self.cluster.nodes.len());
+        // A majority must keep its disks. What a cluster of one or two has is gone with a disk. If a node that was told of no
+        // others finds none, it founds a cluster of its own.
+        let knows_others = self.cluster.nodes[node].flags.contains_key("initial-cluster");
+        if knows_others
+            && self.without_disk.is_none()
+            && self.has_three_voters()
+            && self.cluster.faults.strikes(Fault::LostDisk, &self.cluster.nodes[node].name)
+        {
+            drop(self.cluster.lose_disk(node));
+            let soon = Duration::from_millis(self.chance.below(1_500));
+            self.cluster.start_after(node, soon);
+            self.without_disk = Some(node);
+        }
+    }
+
+    /// Whether the cluster may lose a disk: at least three members have a vote, and all nodes belong to them.
+    fn has_three_voters(&self) -> bool {
+        let nodes = self.cluster.nodes.len();
+        let voters = |at: usize| {
+            // Until a change is committed, the voters before it are needed, too.
+            let is_settled = |status: &Status| status.configuration_index <= status.commit_index;
+            let members = self.cluster.status(at).filter(is_settled)?.members;
+            Some(members.iter().filter(|member| !member.learner && !member.leaving).count())
+        };
+        nodes >= 3 && (0..nodes).all(|at| voters(at) == Some(nodes))
+    }
+
+    /// Does what a node without its disk has asked for, and finds out whether it has been done.
+    fn replace_if_needed(&mut self) -> Result<(), Violation> {
+        let Some(node) = self.without_disk else { return Ok(()) };
+        let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+        if self.cluster.runs(node) && self.cluster.status(node).is_some() && self.has_three_voters() {
+            // It serves: the cluster had not begun, or it was replaced.
+            self.without_disk = None;
+            return Ok(());
+        }
+        let (why, is_displaced) = match &self.cluster.nodes[node].last_end {
+            Some(End::Failed(why)) => (why, false),
+            Some(End::GoneForGood(why)) => (why, true),
+            Some(End::Stopped) | None => return Ok(()),
+        };
+        if !why.contains("member replace") {
+            return Ok(());
+        }
+        let others: Vec<_> = self.all().into_iter().filter(|other| *other != node).collect();
+        let client = self.cluster.client(&others);
+        let replaced = async move {
+            let change = |change| v1::MemberChange { change: Some(change) };
+            let remove = Change::Remove(v1::RemoveMember { member: name.clone() });
+            let add = Change::Add(v1::AddMember { name, peer_urls: vec![url], no_auto_promote: false });
+            client.member_change(vec![change(remove), change(add)]).await
+        };
+        let replaced = self.cluster.wait("the member is replaced", replaced)?;
+        tracing::info!(?replaced, "replaced");
+        if is_displaced {
+            // It had founded a cluster by itself before anybody told it that it must not.
+            drop(self.cluster.lose_disk(node));
+        } else {
+            // It may be about to say so once more, because it has asked before.
+            self.cluster.kill(node, true);
+        }
+        self.cluster.nodes[node].last_end = None;
+        self.cluster.start(node);
+        if !self.cluster.nodes[node].flags.contains_key("initial-cluster") {
+            // Without that flag, it bootstraps a cluster of its own unless the others reach it while it listens.
+            self.cluster.repair();
+            self.cluster.run_for(Duration::from_secs(3))?;
+        }
+        Ok(())
+    }
+
+    /// Adds a member.
+    fn grow(&mut self, no_auto_promote: bool) -> Result<(), Violation> {
+        let known = self.all();
+        let node = self.cluster.add_node();
+        let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+        // No fault may start it before it has its flags.
+        let new = self.cluster.nodes.pop().expect("it was just added");
+        known.iter().for_each(|at| self.cluster.start(*at));
+        self.change(&known, Change::Add(v1::AddMember { name, peer_urls: vec![url], no_auto_promote }))?;
+        self.cluster.nodes.push(new);
+        let listed = self.cluster.listed(&self.all());
+        let flags = &mut self.cluster.nodes[node].flags;
+        flags.insert("initial-cluster", listed);
+        flags.insert("initial-cluster-state", "existing".to_owned());
+        cut_first_start(self.cluster, node, self.chance);
+        self.cluster.start(node);
+        let pause = Duration::from_millis(self.chance.below(4_000));
+        self.cluster.disturb(pause, self.chance)
+    }
+
+    /// A member is added, and removed soon after, whatever it knows by then. It must learn of that, and end.
+    fn add_and_remove_member(&mut self) -> Result<(), Violation> {
+        let no_auto_promote = self.chance.percent(50);
+        self.grow(no_auto_promote)?;
+        let newest = self.cluster.nodes.len() - 1;
+        let others: Vec<_> = (0..newest).collect();
+        self.change(
+            &others,
+            Change::Remove(v1::RemoveMember { member: self.cluster.nodes[newest].name.clone() }),
+        )?;
+        self.cluster.repair();
+        self.cluster.start(newest);
+        self.cluster.until("a member that was removed ends", |cluster| {
+            match &cluster.nodes[newest].last_end {
+                Some(End::GoneForGood(_)) => Some(()),
+                // It had not begun as a member.
+                Some(End::Failed(why)) if why.contains("member add") => Some(()),
+                Some(End::Failed(_) | End::Stopped) | None => None,
+            }
+        })?;
+        self.cluster.kill(newest, true);
+        self.cluster.nodes.pop();
+        Ok(())
+    }
+
+    /// The first node of a cluster that has grown knows no others. Without its disk, it must not found another cluster while
+    /// they are there.
+    fn lose_the_first_disk(&mut self) -> Result<(), Violation> {
+        self.recover()?;
+        if !self.cluster.faults.strikes(Fault::LostDisk, "n1") {
+            return Ok(());
+        }
+        if self.chance.percent(40) {
+            return self.bootstrap_second_cluster();
+        }
+        drop(self.cluster.lose_disk(0));
+        self.without_disk = Some(0);
+        let away = Duration::from_millis(self.chance.below(5_000));
+        self.cluster.run_for(away)?;
+        self.cluster.start(0);
+        self.cluster.run_for(Duration::from_secs(3))?;
+        self.replace_if_needed()
+    }
+
+    /// While they are away it does, and must end when they are back. Nobody writes meanwhile: that would be lost with it.
+    fn bootstrap_second_cluster(&mut self) -> Result<(), Violation> {
+        self.ledger = Ledger::with(self.ledger.settle(self.cluster)?.into_keys().collect());
+        self.all().into_iter().for_each(|node| self.cluster.kill(node, false));
+        drop(self.cluster.lose_disk(0));
+        self.without_disk = Some(0);
+        self.cluster.start(0);
+        self.cluster.run_for(Duration::from_secs(3))?;
+        self.recover()?;
+        self.ledger.start_writers(self.cluster, WRITERS, self.chance);
+        Ok(())
+    }
+
+    /// The faults end. All nodes must get their votes, and serve.
+    fn recover(&mut self) -> Result<(), Violation> {
+        self.cluster.recover();
+        let until = self.cluster.simulation.now() + RECOVERY;
+        while self.without_disk.is_some() || !self.has_three_voters() {
+            self.cluster.run_for(Duration::from_millis(200))?;
+            self.replace_if_needed()?;
+            require!(
+                self.cluster.simulation.now() < until,
+                "not all nodes get a vote; without its disk: {:?}",
+                self.without_disk
+            );
+        }
+        // Until the last change is complete, the voters before it are needed, too.
+        self.cluster.run_for(Duration::from_secs(1))?;
+        self.cluster.calm()
+    }
+}

@@ -1,0 +1,140 @@
+//! What operators do to a running cluster, rightly or by mistake.
+
+use std::time::Duration;
+
+use lograft::client::v1;
+use lograft::client::v1::member_change::Change;
+use lograft_types::level;
+
+use super::Lifecycle;
+use crate::cluster::{Cluster, End};
+use crate::faults::Fault;
+use crate::{Violation, require, retry, set_request};
+
+impl Lifecycle<'_> {
+    /// Replaces the program of one node after another, while faults strike. Only then may the feature level rise, and it must.
+    pub(super) fn upgrade(&mut self) -> Result<(), Violation> {
+        self.recover()?;
+        // This level exists only in tests.
+        let next = level::CURRENT + 1;
+        for node in self.all() {
+            self.cluster.nodes[node].feature_level = next;
+            self.cluster.stop(node);
+            self.cluster.start_after(node, Duration::from_millis(self.chance.below(500)));
+            self.cluster.disturb(Duration::from_secs(1), self.chance)?;
+        }
+        self.recover()?;
+        self.cluster.until("the feature level rises", |cluster| {
+            cluster.status(0).filter(|status| status.feature_level == next).map(drop)
+        })
+    }
+
+    /// A node starts with an older copy of its directory, and must stop. With the newer one, it goes on.
+    pub(super) fn put_back_a_copy(&mut self) -> Result<(), Violation> {
+        self.recover()?;
+        let node = self.chance.pick(&self.all());
+        // The leader has to stay, because it remembers what the node has acknowledged.
+        if self.cluster.leader() == Some(node)
+            || !self.cluster.faults.strikes(Fault::OldDirectory, &self.cluster.nodes[node].name)
+        {
+            return Ok(());
+        }
+        let (directory, client) = (self.cluster.data_dir(node), self.cluster.client(&[node]));
+        let copy = self.cluster.simulation.disk(&directory).kill();
+        self.cluster.wait("the node has more than the copy", async move {
+            retry(|| client.set(set_request("newer", ""))).await
+        })?;
+        self.cluster.run_for(Duration::from_secs(1))?;
+        self.cluster.kill(node, self.chance.percent(50));
+        let newer = self.cluster.simulation.replace_disk(&directory, copy);
+        self.cluster.nodes[node].last_end = None;
+        self.cluster.start(node);
+        self.cluster.until("an older copy stops", |cluster| {
+            matches!(cluster.nodes[node].last_end, Some(End::GoneForGood(_))).then_some(())
+        })?;
+        self.cluster.simulation.replace_disk(&directory, newer);
+        self.cluster.nodes[node].last_end = None;
+        Ok(())
+    }
+
+    /// After a blackout, a majority starts without its disks, and the others later. None of those may serve until their disks are
+    /// back.
+    pub(super) fn start_without_mount(&mut self) -> Result<(), Violation> {
+        self.recover()?;
+        if !self.cluster.faults.strikes(Fault::LostDisk, "a majority") {
+            return Ok(());
+        }
+        let mut nodes = self.all();
+        self.chance.shuffle(&mut nodes);
+        let (kept, wiped) = nodes.split_at(nodes.len() / 2);
+        kept.iter().for_each(|node| self.cluster.kill(*node, false));
+        let disks: Vec<_> = wiped.iter().map(|node| self.cluster.lose_disk(*node)).collect();
+        for starting in [wiped, kept] {
+            starting.iter().for_each(|node| self.cluster.start(*node));
+            self.cluster.run_for(Duration::from_secs(4))?;
+            require!(
+                wiped.iter().all(|node| self.cluster.status(*node).is_none()),
+                "a member serves with an empty directory"
+            );
+        }
+        for (&node, disk) in wiped.iter().zip(disks) {
+            self.cluster.kill(node, true);
+            self.cluster.simulation.replace_disk(&self.cluster.data_dir(node), disk);
+            self.cluster.nodes[node].last_end = None;
+        }
+        Ok(())
+    }
+
+    /// Members move in both ways of the handbook, or get an address where they are not, while faults strike.
+    pub(super) fn change_addresses(&mut self) -> Result<(), Violation> {
+        for _ in 0..self.chance.between(1, 3) {
+            self.recover()?;
+            let (node, fault) =
+                (self.chance.index(2), self.chance.pick(&[Fault::WrongAddress, Fault::Move, Fault::Move]));
+            if !self.cluster.faults.strikes(fault, &self.cluster.nodes[node].name) {
+                continue;
+            }
+            if fault == Fault::WrongAddress {
+                self.update(node, format!("http://10.0.9.{node}:2380"))?;
+            } else {
+                self.move_member(node)?;
+            }
+            self.cluster.disturb(Duration::from_secs(3), self.chance)?;
+            self.recover()?;
+            let (name, url) = (self.cluster.nodes[node].name.clone(), self.cluster.peer_url(node));
+            if fault == Fault::WrongAddress {
+                self.update(node, url.clone())?;
+            }
+            let is_known = |cluster: &Cluster| {
+                cluster
+                    .status(2)?
+                    .members
+                    .into_iter()
+                    .find(|member| member.name == name && member.peer_urls == [url.clone()])
+            };
+            self.cluster.until(&format!("the cluster knows {name} at {url}"), is_known)?;
+        }
+        Ok(())
+    }
+
+    fn move_member(&mut self, node: usize) -> Result<(), Violation> {
+        self.cluster.nodes[node].peer_port += 1;
+        let url = self.cluster.peer_url(node);
+        if self.chance.percent(50) {
+            // Its flags may stay as they are.
+            self.update(node, url)?;
+        } else {
+            let flags = &mut self.cluster.nodes[node].flags;
+            flags.retain(|flag, _| !flag.starts_with("initial-cluster"));
+            flags.insert("initial-advertise-peer-urls", url);
+        }
+        self.cluster.stop(node);
+        self.cluster.start_after(node, Duration::from_millis(self.chance.below(1_500)));
+        Ok(())
+    }
+
+    fn update(&mut self, node: usize, url: String) -> Result<(), Violation> {
+        let member = self.cluster.nodes[node].name.clone();
+        self.change(&self.all(), Change::Update(v1::UpdateMember { member, peer_urls: vec![url] }))
+    }
+}

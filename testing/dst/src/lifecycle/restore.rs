@@ -1,0 +1,190 @@
+//! A backup is taken under load, the cluster goes on and is lost, and a new one begins with the backup.
+
+use std::path::Path;
+use std::time::Duration;
+
+use lograft::client::v1::change_auth_request::Change;
+use lograft::client::{Client, Error, v1};
+
+use super::{Ledger, Lifecycle, WRITERS};
+use crate::cluster::DISK_STOPPED;
+use crate::faults::Fault;
+use crate::{Violation, get_request, read_all, require, retry, revision_of, set_request};
+
+const BACKUP: &str = "/backup/taken.db";
+const LEASE: u64 = 7;
+
+/// What a state has beside its keys.
+#[derive(Debug, PartialEq)]
+struct Metadata {
+    roles: Vec<v1::Role>,
+    leases: Vec<v1::LeaseInfo>,
+    attached: Vec<v1::KeyValue>,
+    /// What a request is told that comes again.
+    remembered_revision: u64,
+}
+
+impl Metadata {
+    async fn make(client: Client) -> Self {
+        retry(|| {
+            client.change_auth(Change::SetRole(v1::Role {
+                name: "kept".to_owned(),
+                observer: true,
+                ..Default::default()
+            }))
+        })
+        .await;
+        while retry(|| client.keep_alive(LEASE)).await.ttl_ms == 0 {
+            drop(
+                client
+                    .grant(v1::GrantRequest { id: LEASE, ttl_ms: 3_600_000, name: "kept".to_owned() })
+                    .await,
+            );
+        }
+        Self::read(client).await
+    }
+
+    async fn read(client: Client) -> Self {
+        let set =
+            v1::SetRequest { lease: LEASE, request_id: "kept".to_owned(), ..set_request("attached", "") };
+        Self {
+            remembered_revision: revision_of(retry(|| client.set(set.clone())).await.header),
+            roles: retry(|| client.show_auth()).await.roles,
+            leases: retry(|| client.leases(v1::LeaseListRequest::default())).await.leases,
+            attached: retry(|| {
+                client.time_to_live(v1::TimeToLiveRequest { id: LEASE, keys: true, ..Default::default() })
+            })
+            .await
+            .kvs,
+        }
+    }
+}
+
+/// The file that `lograft backup` would write, and its revision.
+async fn take_backup(client: &Client) -> Result<(Vec<u8>, u64), Error> {
+    let (mut chunks, mut file) = (client.backup(false).await?, Vec::new());
+    while let Some(chunk) = chunks.next().await? {
+        file.extend_from_slice(&chunk.data);
+        if file.len() as u64 == chunk.size_bytes {
+            return Ok((file, revision_of(chunk.header)));
+        }
+    }
+    Err(Error::Failed("it broke off".into()))
+}
+
+/// Checks that nothing fits the new life that a client remembers of the lost one, whose last response had this header.
+async fn check_stale_state_is_rejected(client: Client, lost: v1::Header) -> Result<(), Violation> {
+    let present = retry(|| client.get(get_request("lost"))).await.header.unwrap_or_default().revision;
+    // The second one is of a life that was restored before, and has drawn higher revisions.
+    for revision in [lost.revision, present + (1 << 32)] {
+        let mut watch = client.watch(v1::WatchRequest {
+            key: "lost".to_owned(),
+            position: revision.to_string(),
+            ..Default::default()
+        });
+        while !watch.next().await.is_ok_and(|response| response.restart) {}
+    }
+    let new = retry(|| client.set(set_request("lost", "anew"))).await.header.unwrap_or_default();
+    require!(new.cluster_id != lost.cluster_id, "the restored cluster has the id of the old one");
+    require!(
+        new.revision > lost.revision + (1 << 32),
+        "revisions may repeat: {} after {}",
+        new.revision,
+        lost.revision
+    );
+    Ok(())
+}
+
+impl Lifecycle<'_> {
+    pub(super) fn restore(&mut self) -> Result<(), Violation> {
+        let nodes = self.all();
+        let client = self.cluster.client(&nodes);
+        let belongings =
+            self.cluster.wait("the cluster gets a role and a lease", Metadata::make(client.clone()))?;
+        // The node may lag.
+        let from = self.chance.pick(&nodes);
+        if self.chance.percent(50)
+            && self.cluster.faults.strikes(Fault::Partition, &self.cluster.nodes[from].name)
+        {
+            self.cluster.cut_off(from);
+        }
+        self.cluster.disturb(Duration::from_secs(2), self.chance)?;
+        self.cluster.recover();
+        let (acknowledged, source) = (self.ledger.acknowledged(), self.cluster.client(&[from]));
+        let (backup, revision) =
+            self.cluster.wait("a backup is taken", async move { retry(|| take_backup(&source)).await })?;
+        self.cluster.simulation.disk(Path::new(BACKUP)).put(Path::new(BACKUP), backup);
+        let before = self.ledger.settle(self.cluster)?;
+        let writer = client.clone();
+        let lost = self.cluster.wait("the old life goes on", async move {
+            retry(|| writer.set(set_request("lost", ""))).await
+        })?;
+
+        let mut disks: Vec<_> = nodes.iter().map(|node| self.cluster.lose_disk(*node)).collect();
+        self.cluster.list_members(&nodes);
+        // One node may run with its old disk for a while: nobody must follow it, and it nobody.
+        let keeps_old_directory =
+            self.chance.percent(30) && self.cluster.faults.strikes(Fault::OldDirectory, "n1");
+        if keeps_old_directory {
+            self.cluster.simulation.replace_disk(&self.cluster.data_dir(0), disks.swap_remove(0));
+            self.cluster.start(0);
+        }
+        nodes[1..].iter().try_for_each(|node| self.restore_on(*node))?;
+        if keeps_old_directory {
+            self.cluster.run_for(Duration::from_secs(3))?;
+            drop(self.cluster.lose_disk(0));
+        }
+        self.restore_on(0)?;
+        self.cluster.disturb(Duration::from_secs(2), self.chance)?;
+        self.cluster.recover();
+
+        self.cluster.wait(
+            "an old watch starts over",
+            check_stale_state_is_rejected(client.clone(), lost.header.unwrap_or_default()),
+        )??;
+        let found = self.cluster.wait("the restored cluster serves", read_all(client.clone(), "log/"))?;
+        let missing = acknowledged.iter().find(|key| !found.contains_key(*key));
+        require!(missing.is_none(), "{missing:?} was acknowledged before the backup, and is not in it");
+        // A write that was sent again until the new cluster was there has a revision of the new life.
+        let changed =
+            found.values().find(|kv| kv.mod_revision <= revision && before.get(&kv.key) != Some(kv));
+        require!(changed.is_none(), "a restored key is not what it was: {changed:?}");
+        let gone = before.values().find(|kv| kv.mod_revision <= revision && !found.contains_key(&kv.key));
+        require!(gone.is_none(), "the backup is of revision {revision}, and lacks {gone:?}");
+        let restored = self.cluster.wait("the role and the lease are there", Metadata::read(client))?;
+        require!(restored == belongings, "{belongings:?} was restored as {restored:?}");
+        self.ledger = Ledger::with(found.into_keys().collect());
+        self.ledger.start_writers(self.cluster, WRITERS, self.chance);
+        Ok(())
+    }
+
+    /// Restores the backup on an empty disk, and starts the node soon. Power fails now and then, at any moment.
+    fn restore_on(&mut self, node: usize) -> Result<(), Violation> {
+        let config = self.cluster.config(node);
+        loop {
+            let changes = self.chance.below(30);
+            let is_cut =
+                self.chance.percent(40) && self.cluster.faults.strikes(Fault::PowerCut, &config.name);
+            if is_cut {
+                self.cluster.simulation.disk(&config.data_dir).stop_after(changes);
+            }
+            let restored = lograft::backup::restore::restore(Path::new(BACKUP), &config, |_, _| ());
+            self.cluster.kill(node, !is_cut && self.chance.percent(50));
+            match restored {
+                Ok(restored) => {
+                    break self.cluster.expect_state(
+                        restored.header.cluster,
+                        restored.header.last.index,
+                        restored.header.state_hash,
+                    );
+                }
+                Err(error) => {
+                    require!(is_cut && error.to_string().contains(DISK_STOPPED), "a restore fails: {error}")
+                }
+            }
+        }
+        self.cluster.nodes[node].last_end = None;
+        self.cluster.start_after(node, Duration::from_millis(self.chance.below(2_000)));
+        Ok(())
+    }
+}

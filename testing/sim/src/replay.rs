@@ -1,0 +1,27 @@
+//! The command that replays a failure. It is printed with the failure.
+
+use std::path::Path;
+
+/// The command line that runs this program with `arguments`. A test is another program, so there it is a
+/// `cargo run` that builds this one.
+pub(super) fn command(arguments: &str) -> String {
+    let called = std::env::args().next().unwrap_or_default();
+    match Path::new(&called).file_name().and_then(|name| name.to_str()) {
+        Some("lograft-sim") => format!("{called} {arguments}"),
+        _ => format!("cargo run -p lograft-sim -- {arguments}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_prints_how_to_build_the_replay_program() {
+        let command = command("--seed 7 --seeds 1");
+        assert!(
+            command.starts_with("cargo run ") && command.ends_with(" -- --seed 7 --seeds 1"),
+            "{command}"
+        );
+    }
+}

@@ -1,0 +1,200 @@
+//! Who founds a cluster, and who only thinks that it may: directories that are lost before and after the first entry.
+
+use std::fs;
+
+use lograft::client::{Client, Error, Options, v1};
+
+use crate::support::{Cluster, Node, free_ports, run};
+
+fn wipe(node: &mut Node) {
+    if node.is_started() {
+        node.kill();
+    }
+    fs::remove_dir_all(&node.data_dir).expect("the directory is there");
+}
+
+/// Three nodes that have founded a cluster. The third one has ended before anybody wrote.
+async fn bootstrap_three_nodes() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    for node in &cluster.nodes {
+        node.eventually_logs("listening").await;
+    }
+    cluster.nodes[2].kill();
+    cluster.nodes[0].eventually_sets("kept", "yes").await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_directory_is_refused_from_the_first_entry_on() {
+    let mut cluster = bootstrap_three_nodes().await;
+    wipe(&mut cluster.nodes[1]);
+    cluster.nodes[0].kill();
+    cluster.nodes[1].start();
+    cluster.nodes[2].start();
+    // The third one has seen no entry, and still knows whose directory founded the cluster.
+    assert_eq!(cluster.nodes[1].wait().code(), Some(1), "{}", cluster.nodes[1].log_tail());
+    assert!(
+        !cluster.nodes[1].logged("n3 says: n2 is a member").is_empty(),
+        "{}",
+        cluster.nodes[1].log_tail()
+    );
+    cluster.nodes[0].start();
+    cluster.nodes[2].eventually_gets("kept", |value| value == Some("yes")).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_initial_member_without_its_disk_bootstraps_no_second_cluster() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("kept", "yes").await;
+    cluster.converge().await;
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    wipe(first);
+    // It knows nobody, as the first node of a cluster that has grown.
+    first.has_initial_cluster = false;
+    first.start();
+    assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
+    assert!(!first.logged("lograft member replace n1").is_empty(), "{}", first.log_tail());
+
+    // Nor under another name.
+    let name = std::mem::replace(&mut first.name, "default".to_owned());
+    first.start();
+    assert_eq!(first.wait().code(), Some(1), "{}", first.log_tail());
+    assert!(!first.logged("whose name is not default").is_empty(), "{}", first.log_tail());
+    first.name = name;
+
+    // It serves while nobody else is there, and stops as soon as it hears from them.
+    others.iter_mut().for_each(Node::kill);
+    assert!(!first.data_dir.exists(), "it is not in the way if the old one is put back");
+    first.start();
+    first.eventually_status().await;
+    first.eventually_sets("kept", "no").await;
+    others.iter_mut().for_each(Node::start);
+    assert_eq!(first.wait().code(), Some(6), "{}", first.log_tail());
+    assert!(!first.logged("its address belongs to another one").is_empty(), "{}", first.log_tail());
+    first.start();
+    assert_eq!(first.wait().code(), Some(6), "it does not serve again: {}", first.log_tail());
+    others[0].eventually_gets("kept", |value| value == Some("yes")).await;
+
+    // Elsewhere it is a cluster of its own, at each start.
+    let [new_port] = free_ports(1)[..] else { unreachable!("one was wanted") };
+    first.peer_port = new_port;
+    for advertised in [None, Some(format!("--initial-advertise-peer-urls=http://127.0.0.1:{new_port}"))] {
+        first.flags.extend(advertised);
+        first.start();
+        first.eventually_gets("kept", |value| value == Some("no")).await;
+        first.eventually_logs("the cluster knows the new address").await;
+        let status = first.eventually_status().await;
+        assert_eq!(status.members[0].peer_urls, [format!("http://127.0.0.1:{new_port}")]);
+        first.terminate();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_from_an_earlier_bootstrap_of_the_cluster_stops_no_node() {
+    let mut cluster = Cluster::start(3).await;
+    // Its log is longer than that of the next life will be.
+    for number in 0..50 {
+        cluster.heal("life", &format!("first, {number}")).await;
+    }
+    let endpoint = format!("127.0.0.1:{}", cluster.nodes[0].client_port);
+    let (code, _, error) = run(&["member", "remove", "n3", "--endpoints", &endpoint]);
+    assert_eq!(code, 0, "{error}");
+    assert_eq!(cluster.nodes[2].wait().code(), Some(6), "{}", cluster.nodes[2].log_tail());
+    Cluster::agree(&cluster.nodes[..2]).await;
+    let old = cluster.nodes[0].data_dir.with_extension("old");
+    cluster.nodes[0].kill();
+    fs::rename(&cluster.nodes[0].data_dir, &old).expect("the directory is there");
+    cluster.nodes[1..].iter_mut().for_each(wipe);
+
+    // The same flags found a cluster with the same ids.
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.ready().await;
+    cluster.heal("life", "second").await;
+    cluster.converge().await;
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    wipe(first);
+    fs::rename(&old, &first.data_dir).expect("nothing is there");
+    first.start();
+    first.eventually_logs("of another life of the cluster").await;
+    for node in &mut *others {
+        node.eventually_sets("beside it", "yes").await;
+        assert_eq!(node.try_wait(), None, "{}", node.log_tail());
+        assert_eq!(node.get("life").await.expect("it serves"), Some("second".to_owned()));
+    }
+
+    // A new member knows from the start which disks are those of its cluster.
+    let mut joining = Cluster::new(1);
+    let fourth = &mut joining.nodes[0];
+    (fourth.name, fourth.has_initial_cluster) = ("n4".to_owned(), false);
+    let url = |node: &Node| format!("http://127.0.0.1:{}", node.peer_port);
+    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let (code, _, error) = run(&["member", "add", "n4", &url(fourth), "--endpoints", &endpoint]);
+    assert_eq!(code, 0, "{error}");
+    let known =
+        [&*first, &others[0], &others[1], &*fourth].map(|node| format!("{}={}", node.name, url(node)));
+    fourth.flags =
+        vec![format!("--initial-cluster={}", known.join(",")), "--initial-cluster-state=existing".to_owned()];
+    fourth.start();
+    fourth.eventually_gets("life", |value| value == Some("second")).await;
+    fourth.terminate();
+    fourth.start();
+    fourth.eventually_sets("a new member", "stays").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_cluster_ends_also_if_its_member_was_replaced_meanwhile() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("kept", "yes").await;
+    cluster.converge().await;
+    let [first, others @ ..] = &mut cluster.nodes[..] else { unreachable!("there are three") };
+    wipe(first);
+    others[0].eventually_sets("kept", "yes").await;
+    let endpoint = format!("127.0.0.1:{}", others[0].client_port);
+    let (code, _, error) = run(&["member", "replace", "n1", "--endpoints", &endpoint]);
+    assert_eq!(code, 0, "{error}");
+    others.iter_mut().for_each(Node::kill);
+    first.has_initial_cluster = false;
+    first.start();
+    first.eventually_sets("kept", "no").await;
+    others.iter_mut().for_each(Node::start);
+    assert_eq!(first.wait().code(), Some(6), "{}", first.log_tail());
+    assert!(!first.logged("waits for n1 with an empty directory").is_empty(), "{}", first.log_tail());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_distinguishes_two_clusters() {
+    let clusters = [Cluster::start(1).await, Cluster::start(1).await];
+    let endpoints = clusters.each_ref().map(|cluster| format!("127.0.0.1:{}", cluster.nodes[0].client_port));
+    let (code, reported, _) = run(&["doctor", "--endpoints", &endpoints.join(",")]);
+    assert!(code == 1 && reported.contains("clusters"), "{code}: {reported}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_starts_over_in_another_cluster_that_has_passed_its_revision() {
+    let mut cluster = Cluster::start(1).await;
+    let node = &mut cluster.nodes[0];
+    node.eventually_sets("k", "old").await;
+    let endpoints = vec![format!("127.0.0.1:{}", node.client_port)];
+    let client = Client::new(&Options { endpoints, ..Options::default() }).unwrap();
+    let mut watch =
+        client.watch(v1::WatchRequest { key: "k".to_owned(), initial: true, ..Default::default() });
+    while watch.next().await.unwrap().complete_revision == 0 {}
+    let unused =
+        v1::WatchRequest { key: "k".to_owned(), from_revision: 3, no_coalesce: true, ..Default::default() };
+    let mut unused = client.watch(unused);
+    wipe(node);
+    node.flags.push("--initial-cluster-token=second".to_owned());
+    node.start();
+    for key in ["k", "a", "b", "c"] {
+        node.eventually_sets(key, "new").await;
+    }
+    let mut response = watch.next().await.unwrap();
+    assert!(response.restart, "{response:?}");
+    while response.events.is_empty() {
+        response = watch.next().await.unwrap();
+    }
+    assert_eq!(response.events[0].kv.as_ref().unwrap().value, "new");
+    let ended = unused.next().await;
+    assert!(matches!(ended, Err(Error::Invalid(_))), "it must leave nothing out: {ended:?}");
+}

@@ -1,0 +1,156 @@
+//! The bad days of docs/OPERATIONS.md that no other test here is about: a majority is lost for good, a disk gets slow,
+//! and a certificate expires. Each is got over with the commands that stand there.
+
+use std::fs;
+use std::process::Command;
+
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, SanType, date_time_ymd};
+
+use crate::supervisor::{Supervisor, six_ports};
+use crate::support::{Cluster, TIMEOUT, pause, program, run};
+use tokio::time::Instant;
+
+/// Runs the program, which succeeds. Returns what it prints.
+fn lograft(arguments: &[&str]) -> String {
+    let (code, output, errors) = run(arguments);
+    assert_eq!(code, 0, "{arguments:?}: {errors}");
+    output
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_of_three_gives_a_backup_from_which_a_new_cluster_begins() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.heal("kept", "yes").await;
+    cluster.converge().await;
+    for lost in &mut cluster.nodes[1..] {
+        lost.kill();
+        fs::remove_dir_all(&lost.data_dir).expect("the directory is there");
+    }
+    let survivor = &cluster.nodes[0];
+    survivor.eventually_logs("no leader: writes").await;
+    let file = survivor.data_dir.with_extension("db").display().to_string();
+    lograft(&[
+        "backup",
+        "--serializable",
+        &file,
+        "--endpoints",
+        &format!("127.0.0.1:{}", survivor.client_port),
+    ]);
+    cluster.nodes[0].terminate();
+    fs::rename(&cluster.nodes[0].data_dir, cluster.nodes[0].data_dir.with_extension("old"))
+        .expect("moved away");
+    for node in &mut cluster.nodes {
+        let flags = node.arguments();
+        let wanted = ["--name=", "--data-dir=", "--initial-cluster="];
+        let flags = flags.iter().filter(|flag| wanted.iter().any(|wanted| flag.starts_with(wanted)));
+        lograft(&["restore", &file].into_iter().chain(flags.map(String::as_str)).collect::<Vec<_>>());
+        node.start();
+    }
+    for node in &cluster.nodes {
+        node.eventually_gets("kept", |value| value == Some("yes")).await;
+        node.eventually_sets("new", "writes").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_doctor_queries_the_whole_cluster_and_reports_what_to_start() {
+    let mut cluster = Cluster::start(3).await;
+    let other = Cluster::start(1).await;
+    let (code, findings) = cluster.nodes[0].doctor();
+    assert_eq!(code, 0, "{findings}");
+    assert!(findings.contains("n2 answers") && findings.contains("n3 answers"), "{findings}");
+    cluster.nodes[2].kill();
+    let (code, findings) = cluster.nodes[0].doctor();
+    assert!(code == 1 && findings.contains("n3 does not answer"), "{findings}");
+    assert!(findings.contains("start it") && findings.contains("leads"), "{findings}");
+    cluster.nodes[1].kill();
+    let (code, findings) = cluster.nodes[0].doctor();
+    assert!(code == 1 && findings.contains("no majority runs"), "{findings}");
+    assert!(findings.contains("bring back n2 or n3") && !findings.contains("member replace"), "{findings}");
+    let ports = [cluster.nodes[0].client_port, other.nodes[0].client_port];
+    let endpoints = ports.map(|port| format!("127.0.0.1:{port}")).join(",");
+    let (code, findings, _) = run(&["doctor", "-w", "json", "--endpoints", &endpoints]);
+    assert!(code == 1 && findings.contains("these nodes are of 2 clusters"), "{findings}");
+    let (code, _, errors) = run(&["status", "--endpoints", &endpoints]);
+    assert!(code == 1 && errors.contains("these nodes are of 2 clusters"), "{errors}");
+}
+
+/// Replaces the certificate of a node by one that has expired.
+fn expire(certs: &std::path::Path, node: &str) {
+    let read =
+        |name: &str| fs::read_to_string(certs.join(name)).expect("`lograft cluster --tls` has made it");
+    let signing = KeyPair::from_pem(&read("ca.key")).expect("a key");
+    let ca = Issuer::from_ca_cert_pem(&read("ca.crt"), signing).expect("an authority");
+    let mut params = CertificateParams::new([node.to_owned()]).expect("a name");
+    params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
+    params.extended_key_usages =
+        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    params.not_before = date_time_ymd(2020, 1, 1);
+    params.not_after = date_time_ymd(2021, 1, 1);
+    let key = KeyPair::generate().expect("the system has random numbers");
+    let cert = params.signed_by(&key, &ca).expect("the parameters are sound");
+    for (end, text) in [("key", key.serialize_pem()), ("crt", cert.pem())] {
+        let path = certs.join(format!("{node}.{end}"));
+        fs::write(path.with_extension("new"), text).expect("written");
+        fs::rename(path.with_extension("new"), path).expect("replaced");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_expired_renewal_is_named_and_the_node_keeps_serving() {
+    let data = tempfile::tempdir().expect("a directory");
+    let mut cluster = Supervisor::start_with(&data.path().join("data"), six_ports(), &["--tls"]);
+    cluster.wait_for_log("the cluster is ready", 0).await;
+    let certs = cluster.dir.join("certs");
+    let file = |name: &str| certs.join(name).display().to_string();
+    let (cacert, cert, key) = (file("ca.crt"), file("admin.crt"), file("admin.key"));
+    let endpoint = format!("https://127.0.0.1:{}", cluster.base);
+    let get =
+        || run(&["get", "k", "--endpoints", &endpoint, "--cacert", &cacert, "--cert", &cert, "--key", &key]);
+    let until = async |wanted: &dyn Fn(&(i32, String, String)) -> bool| {
+        let begun = Instant::now();
+        loop {
+            let got = get();
+            if wanted(&got) {
+                return;
+            }
+            assert!(begun.elapsed() < TIMEOUT, "{got:?}");
+            pause().await;
+        }
+    };
+    until(&|(code, ..)| *code == 0).await;
+    expire(&certs, "n1");
+    let log = || fs::read_to_string(cluster.dir.join("n1.log")).expect("a log");
+    until(&|(code, ..)| *code == 0 && log().contains("the new TLS files cannot be used")).await;
+    assert!(log().contains("expired"), "{}", log());
+    assert_eq!(get().0, 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs strace: cargo test --test processes -- --ignored slow_disk"]
+async fn a_slow_disk_is_found_by_the_log_the_status_and_the_doctor() {
+    let slowly = || {
+        let mut command = Command::new("strace");
+        command.args(["-D", "-f", "-q", "-o", "/dev/null", "-e", "trace=fdatasync"]);
+        command.args(["-e", "inject=fdatasync:delay_exit=120000"]).arg(program());
+        command
+    };
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    let mut command = slowly();
+    command.args(node.arguments());
+    node.start_as(command);
+    node.eventually_sets("k", "v").await;
+    node.eventually_logs("a request took long").await;
+    let latencies = node.status().await.expect("a status").latencies;
+    let flush = latencies.iter().find(|latency| latency.stage == "flush").expect("it is measured");
+    assert!(flush.p99_us >= 100_000, "{latencies:?}");
+    let directory = node.data_dir.display().to_string();
+    let endpoint = format!("127.0.0.1:{}", node.client_port);
+    let mut doctor = slowly();
+    doctor.args(["doctor", "--data-dir", &directory, "--endpoints", &endpoint]);
+    let reported = doctor.output().expect("strace is there");
+    let reported = String::from_utf8_lossy(&reported.stdout).into_owned();
+    assert!(reported.contains("every write waits for them; use a faster disk"), "{reported}");
+}

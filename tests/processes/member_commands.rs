@@ -1,0 +1,179 @@
+//! Adds and removes members with the command line. The command that `member add` prints is run as it is.
+
+use std::path::Path;
+use std::process::Command;
+
+use lograft::proto::v1;
+use tokio::time::Instant;
+
+use crate::support::{Cluster, Node, NodeLayout, TIMEOUT, free_ports, pause, program, run};
+
+/// The exit code of a node that was removed.
+const REMOVED: i32 = 6;
+
+/// Places for nodes. The client port of each is the one before its peer port, as in the printed commands.
+fn locations(dir: &Path, count: usize) -> Vec<NodeLayout> {
+    let location = |number: usize| {
+        let ports = loop {
+            let ports = free_ports(2);
+            if ports[0] + 1 == ports[1] {
+                break ports;
+            }
+        };
+        NodeLayout {
+            data_dir: dir.join(format!("n{number}.lograft")),
+            log_path: dir.join(format!("n{number}.log")),
+            client_port: ports[0],
+            peer_port: ports[1],
+            advertised_port: ports[1],
+        }
+    };
+    (1..=count).map(location).collect()
+}
+
+/// A cluster whose only member, n1, is running.
+async fn alone(dir: &Path, count: usize) -> Cluster {
+    let mut cluster = Cluster::with_layouts(locations(dir, count));
+    let n1 = &mut cluster.nodes[0];
+    let mut command = Command::new(program());
+    command.args(n1.arguments().iter().filter(|argument| !argument.starts_with("--initial-cluster=")));
+    n1.start_as(command);
+    n1.eventually_gets("ready", |_| true).await;
+    cluster
+}
+
+fn peer_url(node: &Node) -> String {
+    format!("http://127.0.0.1:{}", node.peer_port)
+}
+
+fn endpoint(node: &Node) -> String {
+    format!("127.0.0.1:{}", node.client_port)
+}
+
+/// Runs a verb of `member` at this node. Returns what it prints.
+#[track_caller]
+fn member(at: &Node, arguments: &[&str]) -> String {
+    let endpoint = endpoint(at);
+    let timeout_args = ["--command-timeout", "30s", "--endpoints", &endpoint];
+    let begun = Instant::now();
+    loop {
+        let (code, output, errors) = run(&[&["member"], arguments, &timeout_args].concat());
+        // The cluster may be making a change by itself, for example a promotion.
+        if errors.contains("another change has not ended yet") && begun.elapsed() < TIMEOUT {
+            continue;
+        }
+        assert_eq!((code, errors.as_str()), (0, ""), "{arguments:?}");
+        return output;
+    }
+}
+
+/// Runs a command that was printed, as a shell reads it.
+fn start(node: &mut Node, dir: &Path, printed: &str) {
+    let mut command = Command::new("sh");
+    let bin = Path::new(program()).parent().expect("the program is in a directory");
+    let path = std::env::var("PATH").unwrap_or_default();
+    command.args(["-c", &format!("exec {printed}")]).current_dir(dir);
+    command.env("PATH", format!("{}:{path}", bin.display()));
+    node.start_as(command);
+}
+
+/// Waits until the node's status is as wanted. Writes go on meanwhile.
+async fn until(node: &Node, wanted: impl Fn(&v1::StatusResponse) -> bool) -> v1::StatusResponse {
+    let begun = Instant::now();
+    loop {
+        node.eventually_sets("k", "while members change").await;
+        let status = node.eventually_status().await;
+        if wanted(&status) {
+            return status;
+        }
+        assert!(begun.elapsed() < TIMEOUT, "{status:?}\n{}", node.log_tail());
+        pause().await;
+    }
+}
+
+fn are_voters(status: &v1::StatusResponse, count: usize) -> bool {
+    let is_voter = |member: &v1::Member| !member.learner && !member.leaving && member.pinned;
+    status.members.len() == count && status.all_pinned && status.members.iter().all(is_voter)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_alone_grows_to_three_and_shrinks_to_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut cluster = alone(dir.path(), 3).await;
+    cluster.nodes[0].set("before", "kept").await.expect("a lone node takes writes");
+    for index in 1..3 {
+        let (name, url) = (format!("n{}", index + 1), peer_url(&cluster.nodes[index]));
+        let printed = member(&cluster.nodes[0], &["add", &name, &url]);
+        assert_eq!(
+            member(&cluster.nodes[0], &["add", &name, &url]),
+            printed,
+            "the same again changes nothing"
+        );
+        let waiting = member(&cluster.nodes[0], &["list", "-w", "simple"]);
+        assert!(
+            waiting.contains(&format!("{name}, learner, peers {url}, clients unknown, not pinned")),
+            "{waiting}"
+        );
+        start(&mut cluster.nodes[index], dir.path(), printed.trim_end());
+        until(&cluster.nodes[0], |status| are_voters(status, index + 1)).await;
+        cluster.nodes[index].eventually_gets("before", |value| value == Some("kept")).await;
+    }
+    cluster.converge().await;
+
+    // Asks a follower for the members, and then the leader for how far their logs have got.
+    let leader = cluster.leader().await;
+    let listed = member(&cluster.nodes[(leader + 1) % 3], &["list", "-w", "table"]);
+    for node in &cluster.nodes {
+        let row = listed.lines().find(|row| row.contains(&peer_url(node))).expect("each has a row");
+        assert!(row.contains("| voter ") && row.contains(&node.name) && row.contains("| yes "), "{listed}");
+        assert_eq!(row.contains('*'), node.name == cluster.nodes[leader].name, "{listed}");
+    }
+
+    // The leader hands over before it goes.
+    for count in [2, 1] {
+        let leader = cluster.leader().await;
+        let mut gone = cluster.nodes.remove(leader);
+        member(&cluster.nodes[0], &["remove", &gone.name]);
+        assert_eq!(gone.wait().code(), Some(REMOVED), "{}", gone.log_tail());
+        cluster.ready().await;
+        let status = until(&cluster.nodes[0], |status| are_voters(status, count)).await;
+        assert!(status.members.iter().all(|member| member.name != gone.name));
+        // Starting it again ends with the same message.
+        let arguments = gone.arguments();
+        let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
+        assert_eq!(code, REMOVED, "{errors}");
+        let reported = errors.lines().last().unwrap_or_default();
+        assert!(reported.contains("was removed from its cluster: delete the directory"), "{errors}");
+    }
+    let last = &cluster.nodes[0];
+    last.eventually_gets("before", |value| value == Some("kept")).await;
+    let (code, _, errors) = run(&["member", "remove", &last.name, "--endpoints", &endpoint(last)]);
+    assert_eq!(code, 1, "{errors}");
+    assert_eq!(errors, "lograft: not changed: the last voter cannot go: promote another member first\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_directory_is_lost_is_replaced() {
+    let mut cluster = Cluster::start(3).await;
+    until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
+    cluster.nodes[0].set("before", "kept").await.expect("three nodes take writes");
+    cluster.nodes[2].kill();
+    std::fs::remove_dir_all(&cluster.nodes[2].data_dir).expect("the directory is lost");
+
+    // A node with an empty directory cannot take the place of the old member.
+    let arguments = cluster.nodes[2].arguments();
+    let (code, _, errors) = run(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
+    let reported = errors.lines().last().unwrap_or_default();
+    assert!(code == 1 && reported.contains("`lograft member replace n3`"), "{errors}");
+
+    let before = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
+    member(&cluster.nodes[0], &["replace", "n3"]);
+    // The old command still works: the cluster waits for a node with this name.
+    cluster.nodes[2].start();
+    let after = until(&cluster.nodes[0], |status| are_voters(status, 3)).await;
+    let id =
+        |status: &v1::StatusResponse| status.members.iter().find(|member| member.name == "n3").map(|m| m.id);
+    assert_ne!(id(&before), id(&after), "it is another member");
+    cluster.nodes[2].eventually_gets("before", |value| value == Some("kept")).await;
+    cluster.converge().await;
+}
